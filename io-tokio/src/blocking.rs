@@ -212,7 +212,7 @@ fn runtime() -> Result<&'static Runtime> {
     Ok(RUNTIME.get_or_init(|| started))
 }
 
-/// As tokio's default, which panics if the variable is not a positive number.
+/// The number of worker threads. tokio's default panics if the variable is not a positive number.
 fn worker_count() -> usize {
     let chosen = env::var("TOKIO_WORKER_THREADS").unwrap_or_default();
     let count = chosen

@@ -130,12 +130,14 @@ impl Config {
         runtime: Handle,
         pd: Endpoints,
     ) -> Result<TransactionClient> {
-        let (driver, pd) = (TokioDriver::on(runtime, &self)?, self.endpoints(pd));
+        let driver = TokioDriver::on(runtime, &self)?;
+        let pd = self.endpoints(pd);
         TransactionClient::connect_on(Arc::new(driver), pd, self.protocol()).await
     }
 
     pub(crate) async fn connect_raw_on(self, runtime: Handle, pd: Endpoints) -> Result<RawClient> {
-        let (driver, pd) = (TokioDriver::on(runtime, &self)?, self.endpoints(pd));
+        let driver = TokioDriver::on(runtime, &self)?;
+        let pd = self.endpoints(pd);
         RawClient::connect_on(Arc::new(driver), pd, self.protocol()).await
     }
 

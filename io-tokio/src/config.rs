@@ -351,6 +351,50 @@ impl Default for GrpcConfig {
 }
 
 impl GrpcConfig {
+    fn validate(&self) -> Result<()> {
+        const ONE_YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
+
+        let refused = |message: String| Err(Error::invalid_argument(message));
+        for (name, value) in [
+            ("grpc.connect_timeout", self.connect_timeout),
+            ("grpc.keepalive_interval", self.keepalive_interval),
+            ("grpc.keepalive_timeout", self.keepalive_timeout),
+            ("grpc.idle_timeout", self.idle_timeout),
+        ] {
+            if value < Duration::from_millis(1) {
+                return refused(format!("{name} is {value:?}, the minimum is 1 ms"));
+            }
+            // Adding a much longer duration to an instant would overflow.
+            if value > ONE_YEAR {
+                return refused(format!("{name} is {value:?}, the maximum is one year"));
+            }
+        }
+
+        if !(1..=64).contains(&self.connections) {
+            return refused(format!(
+                "grpc.connections is {}, the range is 1 to 64",
+                self.connections
+            ));
+        }
+        if self.max_in_flight == Some(0) {
+            return refused("grpc.max_in_flight is 0, the minimum is 1".into());
+        }
+        if cfg!(not(feature = "gzip")) && self.compression == Compression::Gzip {
+            return refused(
+                "grpc.compression needs the feature `gzip`, which is not enabled".into(),
+            );
+        }
+        // HTTP/2 allows no larger window, and one below its default has no use.
+        if !(65_535..=0x7FFF_FFFF).contains(&self.window_bytes) {
+            return refused(format!(
+                "grpc.window_bytes is {}, the range is 65535 to 2147483647",
+                self.window_bytes
+            ));
+        }
+        self.parsed_address_map()?;
+        Ok(())
+    }
+
     pub(crate) fn parsed_address_map(&self) -> Result<AddressMap> {
         AddressMap::parse(&self.address_map)
             .map_err(|message| Error::invalid_argument(format!("grpc.address_map: {message}")))
@@ -396,46 +440,9 @@ impl Config {
     ///
     /// [`Error::InvalidArgument`] that names the option.
     pub fn validate(&self) -> Result<()> {
-        let refused = |message: String| Err(Error::invalid_argument(message));
-        let grpc = &self.grpc;
-        for (name, value) in [
-            ("grpc.connect_timeout", grpc.connect_timeout),
-            ("grpc.keepalive_interval", grpc.keepalive_interval),
-            ("grpc.keepalive_timeout", grpc.keepalive_timeout),
-            ("grpc.idle_timeout", grpc.idle_timeout),
-        ] {
-            if value < Duration::from_millis(1) {
-                return refused(format!("{name} is {value:?}, the minimum is 1 ms"));
-            }
-            // They are added to instants, which overflow.
-            if value > Duration::from_secs(365 * 24 * 3600) {
-                return refused(format!("{name} is {value:?}, the maximum is one year"));
-            }
-        }
-        if !(1..=64).contains(&grpc.connections) {
-            return refused(format!(
-                "grpc.connections is {}, the range is 1 to 64",
-                grpc.connections
-            ));
-        }
-        if grpc.max_in_flight == Some(0) {
-            return refused("grpc.max_in_flight is 0, the minimum is 1".into());
-        }
-        if cfg!(not(feature = "gzip")) && grpc.compression == Compression::Gzip {
-            return refused(
-                "grpc.compression needs the feature `gzip`, which is not enabled".into(),
-            );
-        }
-        // HTTP/2 allows no larger window, and one below its default has no use.
-        if !(65_535..=0x7FFF_FFFF).contains(&grpc.window_bytes) {
-            return refused(format!(
-                "grpc.window_bytes is {}, the range is 65535 to 2147483647",
-                grpc.window_bytes
-            ));
-        }
-        grpc.parsed_address_map()?;
+        self.grpc.validate()?;
         if let Some(Err(message)) = self.tls.as_ref().map(Tls::check) {
-            return refused(format!("tls: {message}"));
+            return Err(Error::invalid_argument(format!("tls: {message}")));
         }
         self.clone().protocol().validate()
     }
@@ -466,6 +473,7 @@ mod keyword {
             };
             name.char_indices().map(letter).collect::<String>().leak()
         };
+        // Each name has four letters, and each bit of `capitals` selects the case of one.
         let all = (0..16).flat_map(|capitals| NAMES.map(|name| spell(name, capitals)));
         all.collect()
     });

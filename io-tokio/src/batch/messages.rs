@@ -304,7 +304,8 @@ mod tests {
             ),
         ] {
             let mut response = http::Response::new(Body::empty());
-            (*response.status_mut(), *response.headers_mut()) = (status, headers);
+            *response.status_mut() = status;
+            *response.headers_mut() = headers;
             assert_eq!(Messages::of(response).err().as_deref(), Some(expected));
         }
     }

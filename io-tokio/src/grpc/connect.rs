@@ -71,7 +71,8 @@ impl Dialer {
             .clone()
     }
 
-    /// The error of a request whose deadline has passed. It names a lookup that has kept it unsent.
+    /// The error of a request whose deadline has passed. If a slow DNS lookup has kept the request
+    /// from being sent, the error names the lookup.
     pub(crate) fn timeout_error(&self, address: &Arc<str>, sent: bool) -> TransportError {
         let address = address.clone();
         if !sent && let Some(message) = self.path(&address).late_lookup(LATE_LOOKUP) {
@@ -147,13 +148,18 @@ impl Dialer {
         version: HttpVersion,
         start: impl FnOnce(BoxStream, Uri) -> F,
     ) -> Result<T, TransportError> {
-        let (server, origin) = self.parse(address).map_err(|message| {
-            let (address, message) = (address.clone(), message.into());
-            TransportError::Address { address, message }
-        })?;
-        let (mapped, path) = (self.address_map.get(&server), self.path(address));
+        let (server, origin) = self
+            .parse(address)
+            .map_err(|message| TransportError::Address {
+                address: address.clone(),
+                message: message.into(),
+            })?;
+        let mapped = self.address_map.get(&server);
+        let path = self.path(address);
         let tcp = self.tcp.begin_attempt(&path);
-        let (mut stage, limit) = (ConnectStage::Stream, self.config.connect_timeout);
+
+        let mut stage = ConnectStage::Stream;
+        let limit = self.config.connect_timeout;
         let connecting = async {
             let target = mapped.as_ref().unwrap_or(&server).to_string();
             let stream = self.connector.open(Target::new(target, tcp)).await?;
@@ -167,6 +173,7 @@ impl Dialer {
             stage = ConnectStage::Http2;
             start(stream, origin).await
         };
+
         let error = match timeout(limit, catch_panic(connecting)).await {
             Ok(Ok(Ok(connection))) => {
                 self.has_connected.store(true, Ordering::Relaxed);
@@ -181,6 +188,7 @@ impl Dialer {
                 _ => stage.timed_out(limit),
             },
         };
+
         path.skip_address();
         let failure = ConnectFailure {
             error,
@@ -191,8 +199,8 @@ impl Dialer {
         Err(failure.into_error(address))
     }
 
-    /// TLS is used when the driver has been given an authority to trust, and never otherwise: a
-    /// URL that requires it then is an error, not a plain connection.
+    /// Returns the server's address and the origin of its requests. Only `Config::tls` turns TLS
+    /// on. Without it, an `https` URL is an error, not a plain connection.
     fn parse(&self, address: &str) -> Result<(Address, Uri), String> {
         let is_tls = self.tls.is_some();
         if !is_tls && address.starts_with("https://") {
@@ -274,7 +282,8 @@ mod tests {
             drop(GATE.lock());
             Ok(Vec::new())
         });
-        let (runtime, address) = (tokio::runtime::Runtime::new().unwrap(), "pd:1".into());
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let address = "pd:1".into();
         let tasks = Tasks::new(runtime.handle().clone());
         let failed = runtime.block_on(dialer.connect(&address, &tasks));
         for error in [failed.unwrap_err(), dialer.timeout_error(&address, false)] {

@@ -10,6 +10,16 @@ use super::connection::NotHttp2;
 use crate::net::address::Address;
 use crate::net::tls::Rejection;
 
+const OUT_OF_FILES_HINT: &str = "\
+    the limit on open files is reached; raise it, as with `ulimit -n`, since a client \
+    needs at least one for each store";
+const OTHER_PROTOCOL_HINT: &str = "\
+    the port does not speak plain gRPC: it may belong to a web server, be a status \
+    port, or require TLS";
+const CLOSED_IN_TLS_HINT: &str = "\
+    the server closed the connection during the TLS handshake; check that TLS is \
+    enabled on the server";
+
 /// The step at which connecting failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ConnectStage {
@@ -60,7 +70,8 @@ impl ConnectFailure {
         if let Some(mapped) = &self.mapped {
             message += &format!(" (grpc.address_map replaces the address with {mapped})");
         }
-        let (address, message) = (address.clone(), message.into());
+        let address = address.clone();
+        let message = message.into();
         match verdict {
             ConnectVerdict::Permanent => TransportError::Address { address, message },
             ConnectVerdict::Temporary => TransportError::Connect { address, message },
@@ -72,75 +83,82 @@ impl ConnectFailure {
         }
     }
 
+    /// Returns the verdict, and advice for the error message.
     fn classify(&self) -> (ConnectVerdict, Option<&'static str>) {
-        // Once the certificates have worked, a rejection probably means that they are being
-        // renewed.
-        let certificate = match self.has_connected {
-            true => ConnectVerdict::Temporary,
-            false => ConnectVerdict::Permanent,
-        };
+        if let Some(rejection) = Rejection::of(&self.error) {
+            return (
+                self.rejection_verdict(rejection),
+                Some(rejection_hint(rejection)),
+            );
+        }
+        if is_out_of_files(&self.error) {
+            return (ConnectVerdict::Temporary, Some(OUT_OF_FILES_HINT));
+        }
+        if self.error.get_ref().is_some_and(|it| it.is::<NotHttp2>()) {
+            return (ConnectVerdict::Permanent, Some(OTHER_PROTOCOL_HINT));
+        }
+
         let is_closed = matches!(
             self.error.kind(),
             ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
         );
-        let is_other_protocol = self.error.get_ref().is_some_and(|it| it.is::<NotHttp2>());
-        let (verdict, hint) = match (Rejection::of(&self.error), self.stage) {
-            (Some(Rejection::NotTls), _) => {
-                (ConnectVerdict::Permanent, "the server does not speak TLS")
-            }
-            (Some(Rejection::ServerName), _) => (
-                certificate,
-                "the server's certificate needs its host as a subject alternative name, since the common name is \
-                 ignored; or set `Tls::server_name` to an alternative name that it has",
-            ),
-            (Some(Rejection::ServerIssuer), _) => (
-                certificate,
-                "the server's certificate was rejected; check it against the CA of `Config::tls`, that the server \
-                 sends its intermediate certificates, and that RSA keys have at least 2048 bits",
-            ),
-            (Some(Rejection::ServerExpired), _) => (
-                certificate,
-                "the server's certificate was rejected; renew it, or check the clock of this machine",
-            ),
-            (Some(Rejection::ServerCertificate), _) => (
-                certificate,
-                "the server's certificate was rejected; it needs X.509 version 3, basicConstraints=CA:FALSE or none, \
-                 serverAuth if it has an extendedKeyUsage, no unknown critical extension, and issuers with CA:TRUE \
-                 whose constraints allow it",
-            ),
-            (Some(Rejection::ServerAlgorithm), _) => (
-                certificate,
-                "the server's certificate was rejected; with ring, its chain must use RSA of 2048 to 8192 bits or \
-                 ECDSA with P-256 or P-384, with SHA-256 or SHA-384, or Ed25519",
-            ),
-            (Some(Rejection::Handshake), _) => (
-                ConnectVerdict::Temporary,
-                "the server refused the TLS handshake; it may require a client certificate, or its key may not be RSA, \
-                 ECDSA with P-256 or P-384, or Ed25519",
-            ),
-            (Some(Rejection::ClientCertificate), _) => (
-                certificate,
-                "the server requires a valid client certificate; check `Tls::identity_files`: it must be unexpired, \
-                 from the server's CA, have clientAuth if it has an extendedKeyUsage, and match `cert-allowed-cn`",
-            ),
-            _ if is_out_of_files(&self.error) => (
-                ConnectVerdict::Temporary,
-                "the limit on open files is reached; raise it, as with `ulimit -n`, since a client needs at least one for each store",
-            ),
-            _ if is_other_protocol => (
-                ConnectVerdict::Permanent,
-                "the port does not speak plain gRPC: it may belong to a web server, be a status port, or require TLS",
-            ),
-            // Or it is just stopping, so the attempt is worth repeating.
-            (None, ConnectStage::Tls) if is_closed => (
-                ConnectVerdict::Temporary,
-                "the server closed the connection during the TLS handshake; check that TLS is enabled on the server",
-            ),
-            (None, ConnectStage::Http2) if is_closed => return (ConnectVerdict::Closed, None),
-            // Also if the host is unknown: names of servers may appear with the servers.
-            (None, _) => return (ConnectVerdict::Temporary, None),
-        };
-        (verdict, Some(hint))
+        match self.stage {
+            // The server may only be stopping, so the attempt is worth repeating.
+            ConnectStage::Tls if is_closed => (ConnectVerdict::Temporary, Some(CLOSED_IN_TLS_HINT)),
+            ConnectStage::Http2 if is_closed => (ConnectVerdict::Closed, None),
+            // This includes an unknown host: its DNS name may appear when the server starts.
+            _ => (ConnectVerdict::Temporary, None),
+        }
+    }
+
+    fn rejection_verdict(&self, rejection: Rejection) -> ConnectVerdict {
+        match rejection {
+            Rejection::NotTls => ConnectVerdict::Permanent,
+            Rejection::Handshake => ConnectVerdict::Temporary,
+            // Once the certificates have worked, a rejection probably means that they are being
+            // renewed.
+            _ if self.has_connected => ConnectVerdict::Temporary,
+            _ => ConnectVerdict::Permanent,
+        }
+    }
+}
+
+/// The advice for a rejected TLS handshake.
+fn rejection_hint(rejection: Rejection) -> &'static str {
+    match rejection {
+        Rejection::NotTls => "the server does not speak TLS",
+        Rejection::ServerName => {
+            "the server's certificate needs its host as a subject alternative name, since the \
+             common name is ignored; or set `Tls::server_name` to an alternative name that it \
+             has"
+        }
+        Rejection::ServerIssuer => {
+            "the server's certificate was rejected; check it against the CA of `Config::tls`, \
+             that the server sends its intermediate certificates, and that RSA keys have at \
+             least 2048 bits"
+        }
+        Rejection::ServerExpired => {
+            "the server's certificate was rejected; renew it, or check the clock of this \
+             machine"
+        }
+        Rejection::ServerCertificate => {
+            "the server's certificate was rejected; it needs X.509 version 3, \
+             basicConstraints=CA:FALSE or none, serverAuth if it has an extendedKeyUsage, no \
+             unknown critical extension, and issuers with CA:TRUE whose constraints allow it"
+        }
+        Rejection::ServerAlgorithm => {
+            "the server's certificate was rejected; with ring, its chain must use RSA of 2048 \
+             to 8192 bits or ECDSA with P-256 or P-384, with SHA-256 or SHA-384, or Ed25519"
+        }
+        Rejection::Handshake => {
+            "the server refused the TLS handshake; it may require a client certificate, or its \
+             key may not be RSA, ECDSA with P-256 or P-384, or Ed25519"
+        }
+        Rejection::ClientCertificate => {
+            "the server requires a valid client certificate; check `Tls::identity_files`: it \
+             must be unexpired, from the server's CA, have clientAuth if it has an \
+             extendedKeyUsage, and match `cert-allowed-cn`"
+        }
     }
 }
 
@@ -164,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_another_attempt_cannot_change_is_permanent() {
+    fn a_failure_is_permanent_only_if_a_retry_cannot_succeed() {
         let tls = |error: Error| io::Error::new(ErrorKind::InvalidData, error);
         let certificate = |error: CertificateError| tls(error.into());
         let refused = || tls(Error::AlertReceived(AlertDescription::CertificateRequired));
@@ -193,7 +211,8 @@ mod tests {
                 mapped: None,
                 has_connected,
             };
-            assert_eq!(failure.classify().0, expected, "{failure:?}");
+            let (verdict, _) = failure.classify();
+            assert_eq!(verdict, expected, "{failure:?}");
         }
     }
 }

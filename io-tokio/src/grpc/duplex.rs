@@ -2,7 +2,6 @@
 //! own, since HTTP/2 gives all streams of a connection the same window.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -48,6 +47,7 @@ pub(crate) async fn open(
     for (name, value) in first.metadata {
         headers.insert(*name, MetadataValue::from_static(value));
     }
+
     // hyper resets a stream only when both of its halves are gone.
     let (cancel, cancelled) = oneshot::channel::<()>();
     let requests = stream::iter([first.body]).chain(more);
@@ -55,6 +55,7 @@ pub(crate) async fn open(
     let mut request = tonic::Request::from_parts(headers, Default::default(), requests);
     let arrived = DataArrived::default();
     request.extensions_mut().insert(arrived.clone());
+
     let mut grpc = channel.dialer().store_client(&connection);
     let path = PathAndQuery::from_static(first.path);
     let call = async move {
@@ -69,6 +70,7 @@ pub(crate) async fn open(
     let mut call = Box::pin(maybe_done(catch_panic(call)));
     // The first poll queues the request.
     poll_immediate(call.as_mut()).await;
+
     let responses = async move {
         call.as_mut().await;
         let address = channel.address().clone();
@@ -87,11 +89,12 @@ pub(crate) async fn open(
 
 async fn usable_connection(channel: &Arc<UnaryChannel>) -> Result<Connection, TransportError> {
     let mut connection = channel.connection().await?;
-    // Only once: the time to connect counts as silence.
+    // Silence is checked only once, because a new connection's handshake counts as silence.
     let mut is_silent = connection.silence() >= SILENCE_MAX;
-    while std::mem::take(&mut is_silent) || connection.open_calls() >= CALLS_MAX {
+    while is_silent || connection.open_calls() >= CALLS_MAX {
         channel.discard(&connection);
         connection = channel.connection().await?;
+        is_silent = false;
     }
     Ok(connection)
 }
@@ -110,7 +113,7 @@ impl DuplexGuard {
         &mut self,
         mut polled: Poll<Option<Result<Bytes, E>>>,
     ) -> Poll<Option<Result<Bytes, E>>> {
-        let has_data = self.arrived.0.swap(false, Ordering::Relaxed);
+        let has_data = self.arrived.take();
         if polled.is_pending() && has_data && self.last_message_at.elapsed() >= PROGRESS_INTERVAL {
             polled = Poll::Ready(Some(Ok(Bytes::new())));
         }

@@ -64,10 +64,9 @@ impl HttpClient {
             let response = exchange(stream, message, limit).await;
             response.map_err(|error| status::broken(url, status::cause(&error)))
         };
-        let (ended, address) = (
-            timeout_at(deadline, catch_panic(attempt)).await,
-            url.clone(),
-        );
+
+        let ended = timeout_at(deadline, catch_panic(attempt)).await;
+        let address = url.clone();
         match ended {
             Ok(Ok(response)) => response,
             Ok(Err(message)) => Err(TransportError::Broken {
@@ -96,6 +95,7 @@ impl HttpClient {
         headers.insert(HOST, authority.parse().map_err(invalid)?);
         let agent = headers.entry(USER_AGENT);
         agent.or_insert(HeaderValue::from_static(AGENT));
+
         let head = Request::builder()
             .method(&*request.method)
             .uri(request.path);

@@ -78,10 +78,10 @@ impl<M> Decoder for RawCodec<M> {
 
     fn decode(&mut self, src: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
         let message = src.copy_to_bytes(src.remaining());
-        Ok(Some(match message.len() < COPIED_BELOW {
-            true => Bytes::copy_from_slice(&message),
-            false => message,
-        }))
+        if message.len() < COPIED_BELOW {
+            return Ok(Some(Bytes::copy_from_slice(&message)));
+        }
+        Ok(Some(message))
     }
 }
 
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_goes_to_the_connection_before_the_next_is_asked_for() {
+    fn a_message_goes_to_the_connection_before_the_next_is_polled() {
         let mut first = Some(Bytes::from_static(b"frame"));
         let messages = futures_util::stream::poll_fn(|_| {
             Poll::Ready(Some(Ok(first.take().expect("only one is polled"))))

@@ -86,9 +86,11 @@ impl UnaryPool {
         let began = Instant::now();
         let index = self.choose();
         let (channel, slots) = &self.channels[index];
+
         let mut _slot = None;
         if priority < PRIORITY_HIGH {
-            // Also before the wait for a slot, so that all requests can leave a silent address.
+            // Wait for the connection before waiting for a slot, so that requests without a slot
+            // can also be withdrawn from an address that does not respond.
             if slots.available_permits() == 0 {
                 channel.wait_until_open(deadline, set_connecting).await?;
             }
@@ -98,6 +100,7 @@ impl UnaryPool {
         channel.wait_until_open(deadline, set_connecting).await?;
         // A slot often becomes free at the deadline, when the request before it times out.
         channel.claim(claim, deadline)?;
+
         let queued = began.elapsed();
         let mut awaited = AwaitedResponse {
             pool: self,
@@ -118,13 +121,13 @@ impl UnaryPool {
 
     /// The index of the first connection with few requests, so that the others open only under load.
     fn choose(&self) -> usize {
-        let few = if self.has_large_messages.load(Ordering::Relaxed) {
+        let share = if self.has_large_messages.load(Ordering::Relaxed) {
             1
         } else {
             REQUESTS_PER_CONNECTION.min(self.slots)
         };
         let mut indexes = self.indexes_from(self.preferred.load(Ordering::Relaxed));
-        let first = indexes.find(|index| self.in_flight(*index) < few);
+        let first = indexes.find(|index| self.in_flight(*index) < share);
         first.unwrap_or_else(|| self.least_loaded())
     }
 
@@ -148,8 +151,8 @@ impl UnaryPool {
 
     /// Makes the next requests open new connections.
     pub(crate) fn reconnect(&self) {
-        self.channels
-            .iter()
-            .for_each(|(channel, _)| channel.reconnect());
+        for (channel, _) in &self.channels {
+            channel.reconnect();
+        }
     }
 }

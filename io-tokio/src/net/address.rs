@@ -22,16 +22,22 @@ impl Address {
         if rest.contains('@') {
             return Err("an address must not contain a user name or a password".into());
         }
+
         let invalid = || format!("{text:?} is not an address; write host:port");
         let authority: Authority = rest.parse().map_err(|_| invalid())?;
-        let (host, port) = (authority.host(), authority.port_u16());
+        let host = authority.host();
+        let port = authority.port_u16();
         // `Authority` accepts any text as a port.
         let is_port_or_empty = host.bytes().all(|byte| byte.is_ascii_digit());
         if is_port_or_empty || host.contains('*') || (port.is_none() && host != rest) {
             return Err(invalid());
         }
+
         // `Authority` cuts a host at the first colon, or after its brackets, whatever follows.
-        let host = port.and(rest.rsplit_once(':')).map_or(host, |it| it.0);
+        let host = match rest.rsplit_once(':') {
+            Some((before_port, _)) if port.is_some() => before_port,
+            _ => host,
+        };
         let host = host.to_ascii_lowercase();
         Ok(Address { host, port })
     }
@@ -71,8 +77,11 @@ impl AddressMap {
     pub(crate) fn parse(entries: &BTreeMap<String, String>) -> Result<Self, String> {
         let mut map = BTreeMap::new();
         for (from, to) in entries {
-            let (from, to) = (Address::parse(from)?, Address::parse(to)?);
-            if let Some(other) = map.insert(from.clone(), to.clone()).filter(|it| *it != to) {
+            let from = Address::parse(from)?;
+            let to = Address::parse(to)?;
+            if let Some(other) = map.insert(from.clone(), to.clone())
+                && other != to
+            {
                 return Err(format!("{from} is mapped to both {other} and {to}"));
             }
         }

@@ -107,8 +107,8 @@ impl Connector {
     }
 
     pub(crate) async fn open(&self, target: Target) -> io::Result<BoxStream> {
-        match &self.open {
-            Some(open) => open.0(target)
+        match self.open.as_deref() {
+            Some(AssertUnwindSafe(open)) => open(target)
                 .await
                 .map_err(|error| with_context(error, "Config::connector")),
             None => Ok(Box::new(target.tcp.connect(target.address()).await?)),
@@ -122,14 +122,14 @@ impl Connector {
             method,
             map: HeaderMap::new(),
         };
-        if let Some(add) = &self.headers {
-            add.0(&mut headers)?;
+        if let Some(AssertUnwindSafe(add)) = self.headers.as_deref() {
+            add(&mut headers)?;
         }
         Ok(headers.map)
     }
 }
 
-/// Without it, a proxy that is down would look like a server that is down.
+/// Prefixes an error, so that a proxy that is down does not look like a server that is down.
 fn with_context(error: io::Error, context: &str) -> io::Error {
     io::Error::new(error.kind(), format!("{context}: {error}"))
 }

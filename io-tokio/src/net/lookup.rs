@@ -82,8 +82,8 @@ impl NameLookups {
     }
 
     fn kept(&self, name: &str) -> Option<Vec<SocketAddr>> {
-        let kept = lock(&self.names).kept.get(name).cloned();
-        kept.and_then(|(addresses, at)| (at.elapsed() < KEPT_FOR).then_some(addresses))
+        let (addresses, ended_at) = lock(&self.names).kept.get(name).cloned()?;
+        (ended_at.elapsed() < KEPT_FOR).then_some(addresses)
     }
 
     /// Starts the lookup of a name unless it is running.
@@ -92,19 +92,22 @@ impl NameLookups {
         if let Some(running) = names.pending.get(name) {
             return Ok(running.clone());
         }
+
         let (sender, result) = oneshot::channel();
         let this = self.clone();
         let began = Instant::now();
-        let owned = name.to_owned();
-        // A lookup can't be cancelled. A runtime would wait for its blocking threads at its end.
+        let owned_name = name.to_owned();
+        // A lookup can't be cancelled, so on one of tokio's blocking threads it would delay the
+        // shutdown of the runtime.
         thread::Builder::new()
             .name("tikv-lookup".into())
             .spawn(move || {
-                let found = (this.look_up)(&owned).map_err(|error| error.to_string());
-                this.on_ended(owned, began.elapsed(), &found);
+                let found = (this.look_up)(&owned_name).map_err(|error| error.to_string());
+                this.on_ended(owned_name, began.elapsed(), &found);
                 // All attempts may have ended.
                 let _ = sender.send(found);
             })?;
+
         let lookup = Arc::new(NameLookup {
             name: name.to_owned(),
             began,
@@ -152,7 +155,8 @@ mod tests {
         static COUNT: AtomicU16 = AtomicU16::new(0);
         let mut lookups = NameLookups::new(|_| numbered(&GATE, &COUNT), Duration::MAX);
         Arc::get_mut(&mut lookups).unwrap().slow = Duration::MAX;
-        let (runtime, closed) = (Runtime::new().unwrap(), GATE.lock());
+        let runtime = Runtime::new().unwrap();
+        let closed = GATE.lock();
         let joined = Vec::from_iter((0..30).map(|_| lookups.join("tikv0").unwrap()));
         drop(closed);
         for lookup in joined {

@@ -39,28 +39,32 @@ impl NetworkPath {
         *lock(&self.lookup) = Arc::downgrade(&lookup);
     }
 
-    /// The text of an error for that lookup, if it has been running for at least `least`.
-    pub(crate) fn late_lookup(&self, least: Duration) -> Option<String> {
+    /// The text of an error for the awaited lookup, if it has been running for `threshold`.
+    pub(crate) fn late_lookup(&self, threshold: Duration) -> Option<String> {
         let lookup = lock(&self.lookup).upgrade()?;
-        let (name, time) = (&lookup.name, lookup.began.elapsed());
-        let text = || {
-            format!(
-                "the DNS lookup of {name} has had no result for {time:.1?}; check the name servers, or raise the timeout"
-            )
-        };
-        (time >= least).then(text)
+        let name = &lookup.name;
+        let time = lookup.began.elapsed();
+        if time < threshold {
+            return None;
+        }
+        Some(format!(
+            "the DNS lookup of {name} has had no result for {time:.1?}; check the name servers, \
+             or raise the timeout"
+        ))
     }
 
     /// Lets the next attempts begin at another IP address. Connections that fail together count
     /// once, or they could rotate back to the same address.
     pub(crate) fn skip_address(&self) {
         let mut rotation = lock(&self.rotation);
-        let step = std::mem::take(&mut rotation.is_tried).into();
-        rotation.first = rotation.first.wrapping_add(step);
+        if rotation.is_tried {
+            rotation.is_tried = false;
+            rotation.first = rotation.first.wrapping_add(1);
+        }
     }
 
     /// Records that a connection has had no response for `waited`. A firewall or a NAT that has
-    /// forgotten it has probably forgotten the others too.
+    /// dropped its state has probably dropped that of the other connections too.
     pub(crate) fn on_timeout(&self, waited: Duration) {
         let since = Instant::now().checked_sub(waited);
         self.silent_since.send_modify(|it| *it = since.max(*it));
@@ -74,7 +78,7 @@ impl NetworkPath {
 
     /// Waits for the next timeout of any connection.
     pub(crate) async fn next_timeout(&self) {
-        // This value is the sender, so the channel stays open.
+        // `self` owns the sender, so the channel stays open.
         _ = self.silent_since.subscribe().changed().await;
     }
 }

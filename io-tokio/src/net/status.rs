@@ -60,15 +60,17 @@ pub(crate) fn stream_ended(address: &Arc<str>, reason: Arc<str>) -> TransportErr
         code,
         message: message.into(),
     });
-    // The core knows the refusals after which a store has read none of the stream's requests.
+    // The status is kept only if it proves that the store has read none of the stream's requests.
     let refusal = status.filter(|status| !status.may_have_been_sent());
     refusal.unwrap_or_else(|| broken(address, reason))
 }
 
 /// The reason for which a stream has ended with this status.
 pub(crate) fn end_reason(status: &Status) -> Arc<str> {
+    if is_local_error(status) {
+        return text(status);
+    }
     match status.code() {
-        _ if is_local_error(status) => text(status),
         Code::Ok => "the server ended the stream".into(),
         code => format!("gRPC status {}: {}", code as i32, status.message()).into(),
     }
@@ -130,9 +132,11 @@ pub(crate) const NOT_GRPC_HINT: &str = "the server may be a web server or a prox
 
 /// Whether the status was made in this process. A server's has no source.
 fn is_local_error(status: &Status) -> bool {
+    if status.source().is_some() {
+        return true;
+    }
     let is_missing = |start: &&str| status.message().starts_with(start);
     match status.code() {
-        _ if status.source().is_some() => true,
         Code::Cancelled => true,
         // Also for HTTP status 404, which means the same.
         Code::Unimplemented => false,

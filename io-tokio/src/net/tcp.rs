@@ -61,14 +61,16 @@ impl Tcp {
         let invalid = |message| io::Error::new(io::ErrorKind::InvalidInput, message);
         let uri = Address::parse(address).and_then(|address| address.uri(false));
         let uri = uri.map_err(invalid)?;
+
         let mut connector = HttpConnector::new_with_resolver(self.resolver.clone());
-        // It is divided among the addresses of a name, so that one that drops packets does not hide
-        // the others.
+        // hyper divides the timeout among the addresses of a name, so that one that drops packets
+        // does not hide the others.
         connector.set_connect_timeout(Some(self.connect_timeout));
         let stream = connector.call(uri).await.map_err(|error| {
             let kind = status::io_error(&error).map_or(io::ErrorKind::Other, io::Error::kind);
             io::Error::new(kind, &*status::cause(&error))
         })?;
+
         let stream = stream.into_inner();
         stream.set_nodelay(true)?;
         // Without these, the kernel retransmits a request long after the client has repeated it on
@@ -89,7 +91,7 @@ struct Resolver {
     lookups: Arc<NameLookups>,
     /// The index of the address to try first, modulo their number.
     first: usize,
-    /// Learns which lookup an attempt to connect waits for.
+    /// Records which lookup an attempt to connect waits for.
     path: Arc<NetworkPath>,
 }
 
@@ -121,7 +123,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn sockets_discard_what_they_cannot_deliver() {
+    async fn a_socket_has_nodelay_zero_linger_and_a_user_timeout() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let timeout = Duration::from_secs(3);

@@ -22,7 +22,7 @@ impl Clock {
         Instant::ZERO + tokio_now().saturating_duration_since(self.start)
     }
 
-    /// The instant on tokio's clock; one that this can't represent is far away.
+    /// The instant on tokio's clock; at most 30 years after the start, to avoid an overflow.
     pub(crate) fn to_tokio(self, instant: Instant) -> tokio::time::Instant {
         const FAR: Duration = Duration::from_secs(86_400 * 365 * 30);
         let since_start = Duration::from_nanos(instant.as_nanos()).min(FAR);
@@ -41,8 +41,9 @@ impl Clock {
 
 /// Once a test has paused a clock, tokio looks for one in a thread-local, and panics without it.
 fn tokio_now() -> tokio::time::Instant {
-    match thread_end::has_tokio_context() {
-        true => tokio::time::Instant::now(),
-        false => std::time::Instant::now().into(),
+    if thread_end::has_tokio_context() {
+        tokio::time::Instant::now()
+    } else {
+        std::time::Instant::now().into()
     }
 }

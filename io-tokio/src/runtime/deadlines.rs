@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_passed_is_found_and_the_rest_waits() {
+    fn only_expired_deadlines_are_returned() {
         let mut deadlines = Deadlines::new();
         let mut slots = Vec::new();
         for millis in [30, 10, 20] {

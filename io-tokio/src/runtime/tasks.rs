@@ -35,7 +35,7 @@ pub(crate) struct Tasks {
 impl Tasks {
     pub(crate) fn new(runtime: Handle) -> Self {
         let running = TaskTracker::new();
-        // Closed from the start: it only means that `wait` ends whenever nothing runs.
+        // A closed tracker still accepts tasks, and its `wait` returns whenever none is running.
         running.close();
         Tasks {
             runtime,
@@ -66,7 +66,8 @@ impl Tasks {
         self.spawn_unguarded(DropGuarded::new(future))
     }
 
-    /// The same without an allocation, for a future that owns no part of a connection.
+    /// As [`spawn`](Self::spawn) without its allocation, for a future that owns no part of a
+    /// connection.
     pub(crate) fn spawn_unguarded(
         &self,
         future: impl Future<Output = ()> + Send + 'static,
@@ -107,7 +108,7 @@ impl Tasks {
         items.chain(stream::iter([last]).filter(move |_| future::ready(self.stop.is_cancelled())))
     }
 
-    /// Waits until none is running.
+    /// Waits until no task is running.
     pub(crate) async fn wait(&self) {
         self.running.wait().await;
     }

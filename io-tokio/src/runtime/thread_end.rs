@@ -90,9 +90,10 @@ pub(crate) fn has_tokio_context() -> bool {
         return true;
     }
     let is_gone = Handle::try_current().is_err_and(|it| it.is_thread_local_destroyed());
-    match is_gone {
-        true => IS_ENDING.set(true),
-        false => Library::Tokio.mark(),
+    if is_gone {
+        IS_ENDING.set(true);
+    } else {
+        Library::Tokio.mark();
     }
     !is_gone
 }

@@ -1,7 +1,7 @@
 //! The sending half of one stream: woken when there is something to send, and ended with the
 //! stream.
 //!
-//! HTTP/2 does not end what a client sends when the client stops reading: a body that waits for
+//! HTTP/2 does not end the request body when the client stops reading: a body that waits for
 //! more to send keeps its connection open for ever. So the owner of a stream holds its
 //! [`StreamGuard`].
 
@@ -34,7 +34,7 @@ impl Writer {
     }
 }
 
-/// Held by the owner of a stream. Its end is the end of the sending half.
+/// Held by the owner of a stream. Dropping it ends the sending half.
 #[derive(Debug)]
 pub(crate) struct StreamGuard(Arc<Writer>);
 
@@ -56,7 +56,8 @@ impl StreamGuard {
     where
         F: FnMut() -> Option<M>,
     {
-        let (writer, mut yielded) = (self.writer(), false);
+        let writer = self.writer();
+        let mut yielded = false;
         stream::poll_fn(move |cx| {
             // The waker is registered first, so that a change after a check wakes this task.
             writer.waker.register(cx.waker());

@@ -11,7 +11,7 @@ use crate::runtime::thread_end::{self, Library};
 /// change feed.
 #[derive(Debug, Default)]
 pub(crate) struct Throttle {
-    // Each is the first second in which its kind is a warning again.
+    // For each kind of event, the first second in which it is logged as a warning again.
     locks_left: AtomicU64,
     feed_blocked: AtomicU64,
     feed_behind: AtomicU64,
@@ -51,9 +51,10 @@ impl CallSpan {
 impl Drop for CallSpan {
     fn drop(&mut self) {
         let span = std::mem::replace(&mut self.0, tracing::Span::none());
-        match Library::Spans.is_intact() || thread_end::is_in_runtime() {
-            true => _ = thread_end::catch(|| drop(span)),
-            false => thread_end::drop_on_new_thread(span),
+        if Library::Spans.is_intact() || thread_end::is_in_runtime() {
+            thread_end::catch(|| drop(span));
+        } else {
+            thread_end::drop_on_new_thread(span);
         }
     }
 }
@@ -230,9 +231,10 @@ pub(crate) fn write(event: &Event, is_repeated: bool) {
 #[cfg(feature = "tracing")]
 fn text(exact: &str) -> Box<dyn tracing::Value> {
     let escaped = tikv_core::error::Escaped::new(exact).to_string();
-    match escaped == exact {
-        true => Box::new(escaped),
-        false => Box::new(tracing::field::display(escaped)),
+    if escaped == exact {
+        Box::new(escaped)
+    } else {
+        Box::new(tracing::field::display(escaped))
     }
 }
 

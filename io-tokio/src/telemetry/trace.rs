@@ -17,21 +17,19 @@ const EXECUTION: &str = "tikv::execution";
 
 /// The categories that the subscriber wants. One atomic load if it wants nothing at level trace.
 pub(crate) fn wanted() -> TraceCategories {
-    if LevelFilter::current() < LevelFilter::TRACE {
+    if LevelFilter::current() < LevelFilter::TRACE || is_ending() {
         return TraceCategories::NONE;
     }
-    match is_ending() {
-        true => TraceCategories::NONE,
-        false => catch(enabled).unwrap_or_default(),
-    }
+    catch(enabled).unwrap_or_default()
 }
 
 fn enabled() -> TraceCategories {
     macro_rules! if_enabled {
         ($name:ident) => {
-            match event_enabled!(target: $name, Level::TRACE) {
-                true => TraceCategories::$name,
-                false => TraceCategories::NONE,
+            if event_enabled!(target: $name, Level::TRACE) {
+                TraceCategories::$name
+            } else {
+                TraceCategories::NONE
             }
         };
     }
@@ -54,7 +52,8 @@ pub(super) fn write(event: &TraceEvent) {
             keys,
             ..
         } => {
-            let (kind, commit_ts) = (kind(commit_ts.is_some()), commit_ts.map(display));
+            let kind = kind(commit_ts.is_some());
+            let commit_ts = commit_ts.map(display);
             trace!(target: COMMIT, %start_ts, commit_ts, region, is_primary, keys, "{kind}.batch.start");
         }
         TraceEvent::BatchEnded {
@@ -84,7 +83,8 @@ pub(super) fn write(event: &TraceEvent) {
             error,
             ..
         } => {
-            let (wait, error) = (wait.map(debug), error.as_ref().map(display));
+            let wait = wait.map(debug);
+            let error = error.as_ref().map(display);
             trace!(target: LOCK_RESOLUTION, %caller_ts, wait, ignored, accessible, error, "resolve_locks.finish");
         }
         TraceEvent::RequestSent {

@@ -50,16 +50,19 @@ impl Pool {
     }
 
     pub(super) fn note_done(&self, now: Instant, ended: &[Done<ResponseWaiter>]) {
-        for done in ended.iter().filter(|_| IS_MEASURED) {
-            let (sent_at, outcome) = match &done.result {
-                Ok(response) => (Some(response.sent_at), Outcome::Response),
+        if !IS_MEASURED {
+            return;
+        }
+        for done in ended {
+            let sent_at = match &done.result {
+                Ok(response) => Some(response.sent_at),
                 // An error has no send time, so the time in the queue counts as in flight.
-                Err(error) => (
-                    error
-                        .may_have_been_sent()
-                        .then_some(done.completion.queued_at),
-                    Outcome::Failed(error),
-                ),
+                Err(error) if error.may_have_been_sent() => Some(done.completion.queued_at),
+                Err(_) => None,
+            };
+            let outcome = match &done.result {
+                Ok(_) => Outcome::Response,
+                Err(error) => Outcome::Failed(error),
             };
             self.note_ended(now, &done.completion, sent_at, outcome);
         }
@@ -68,10 +71,11 @@ impl Pool {
     /// Sets the gauges of the connections, given the addresses of the known stores.
     #[cfg(feature = "metrics")]
     pub(crate) fn record_connections(&self, known: &BTreeSet<Arc<str>>) {
-        let (readings, is_closed) = {
-            let state = crate::runtime::sync::lock(&self.state);
-            (state.mux.connections().collect::<Vec<_>>(), state.closed)
-        };
+        let state = crate::runtime::sync::lock(&self.state);
+        let readings: Vec<_> = state.mux.connections().collect();
+        let is_closed = state.closed;
+        drop(state);
+
         if is_closed {
             return self.meter.record_connections(&readings, true);
         }

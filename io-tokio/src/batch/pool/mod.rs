@@ -95,9 +95,11 @@ pub(crate) struct ResponseWaiter {
 /// The work to do once the lock is released.
 #[derive(Default)]
 struct FollowUps {
+    /// Whether to start the maintenance task.
     maintain: bool,
     connect: SmallVec<[Link; 4]>,
     wake: SmallVec<[Arc<Writer>; 4]>,
+    /// Whether to wake the maintenance task for an earlier deadline.
     notify: bool,
     /// The calls whose requests have begun to wait for a connection.
     unconnected: Vec<Waker>,
@@ -117,7 +119,8 @@ impl Pool {
         tasks: Tasks,
         #[cfg(feature = "metrics")] series: Arc<Series>,
     ) -> Arc<Self> {
-        let (config, address) = (dialer.config(), to.address().clone());
+        let config = dialer.config();
+        let address = to.address().clone();
         let connections = match forward_to {
             // Forwarding is rare, and has a pool for each pair of stores.
             Some(_) => 1,
@@ -133,6 +136,7 @@ impl Pool {
             },
             ..MuxConfig::default()
         };
+
         Arc::new(Pool {
             id,
             #[cfg(feature = "metrics")]
@@ -163,38 +167,24 @@ impl Pool {
     /// Queues a request. It ends at its deadline at the latest.
     pub(crate) fn push(self: &Arc<Self>, submission: Submission) -> Option<Ticket> {
         let now = self.clock.now();
-        let (pushed, is_head, follow_ups) = {
-            let mut state = lock(&self.state);
-            let is_idle = !state.closed && state.connections.is_none();
-            if is_idle {
-                state.connections = Some(self.tasks.child());
-            }
-            let deadline = submission.deadline;
-            let mut unconnected = None;
-            if !state.is_connected() {
-                unconnected = submission.reply.set_connecting(true);
-            }
-            let entry = Entry {
-                part: submission.part,
-                priority: submission.priority,
-                deadline,
-                completion: ResponseWaiter {
-                    reply: submission.reply,
-                    queued_at: now,
-                    slot: state.deadlines.next_slot(),
-                },
-            };
-            let pushed = state.mux.push(now, entry);
-            if let Ok(ticket) = &pushed {
-                state.deadlines.insert(deadline, *ticket);
-            }
-            let mut follow_ups = state.follow_ups(now);
-            follow_ups.maintain = is_idle;
-            if let Some(waker) = unconnected {
-                follow_ups.unconnected.push(waker);
-            }
-            (pushed, state.mux.queued() == 1, follow_ups)
-        };
+        let mut state = lock(&self.state);
+        let is_idle = !state.closed && state.connections.is_none();
+        if is_idle {
+            state.connections = Some(self.tasks.child());
+        }
+        let mut unconnected = None;
+        if !state.is_connected() {
+            unconnected = submission.reply.set_connecting(true);
+        }
+        let pushed = state.enqueue(now, submission);
+        let mut follow_ups = state.follow_ups(now);
+        follow_ups.maintain = is_idle;
+        if let Some(waker) = unconnected {
+            follow_ups.unconnected.push(waker);
+        }
+        let is_head = state.mux.queued() == 1;
+        drop(state);
+
         if is_head {
             self.note(now, PoolEvent::HeadArrived);
         }
@@ -227,41 +217,38 @@ impl Pool {
         condition: impl FnOnce(&Mux<ResponseWaiter>) -> bool,
     ) -> bool {
         let now = self.clock.now();
-        let (cancelled, sent_at, follow_ups) = {
-            let mut state = lock(&self.state);
-            if !condition(&state.mux) {
-                return false;
-            }
-            let sent_at = state.mux.sent_at(ticket);
-            let cancelled = state.mux.cancel(now, ticket);
-            if let Some(cancelled) = &cancelled {
-                state.deadlines.remove(cancelled.completion.slot);
-            }
-            (cancelled, sent_at, state.follow_ups(now))
-        };
+        let mut state = lock(&self.state);
+        if !condition(&state.mux) {
+            return false;
+        }
+        let sent_at = state.mux.sent_at(ticket);
+        let cancelled = state.mux.cancel(now, ticket);
+        if let Some(cancelled) = &cancelled {
+            state.deadlines.remove(cancelled.completion.slot);
+        }
+        let follow_ups = state.follow_ups(now);
+        drop(state);
+
         if let Some(cancelled) = &cancelled {
             self.note_ended(now, &cancelled.completion, sent_at, Outcome::Cancelled);
         }
         self.follow_up(follow_ups);
-        // It is dropped outside of the lock, because that may wake a task.
+        // The waiter is dropped outside of the lock, because that may wake a task.
         cancelled.is_some()
     }
 
     /// The next frame for the writer of a connection.
     pub(crate) fn poll_frame(self: &Arc<Self>, link: Link) -> Option<RequestFrame> {
         let (frame, now, event) = self.change(&mut Vec::new(), |mux, now, ended| {
-            let (pending, before) = (mux.queued(), mux.stats().sent);
+            let pending = mux.queued();
+            let sent_before = mux.stats().sent;
             let frame = mux.poll_frame(now, link, ended)?;
-            let (conn, requests) = (link.connection(), mux.stats().sent - before);
-            Some((
-                frame,
-                now,
-                PoolEvent::FrameSent {
-                    conn,
-                    requests,
-                    pending,
-                },
-            ))
+            let event = PoolEvent::FrameSent {
+                conn: link.connection(),
+                requests: mux.stats().sent - sent_before,
+                pending,
+            };
+            Some((frame, now, event))
         })?;
         self.note(now, event);
         Some(frame)
@@ -269,18 +256,17 @@ impl Pool {
 
     /// Delivers the responses of a frame. `ended` is a reusable buffer.
     pub(crate) fn receive(self: &Arc<Self>, link: Link, frame: &mut SplitFrame, ended: &mut Ended) {
-        let (conn, mut cancelled) = (link.connection(), Vec::new());
+        let conn = link.connection();
+        let mut cancelled = Vec::new();
         let event = self.change(ended, |mux, at, ended| {
+            let mut before = *mux.stats();
+            let tikv_send_time_ns = frame.tikv_send_time_ns;
             if IS_MEASURED {
                 cancelled.extend(mux.cancelled_in(frame));
+                // The responses to probes have the id 0, and are not outdated.
+                let probes = frame.items.iter().filter(|item| item.id == 0);
+                before.outdated += probes.count() as u64;
             }
-            let (mut before, tikv_send_time_ns) = (*mux.stats(), frame.tikv_send_time_ns);
-            // The responses to probes have the id 0, and are not outdated.
-            before.outdated += frame
-                .items
-                .iter()
-                .filter(|item| IS_MEASURED && item.id == 0)
-                .count() as u64;
             mux.handle_frame(at, link, frame, ended);
             PoolEvent::FrameReceived {
                 conn,
@@ -290,6 +276,7 @@ impl Pool {
                 after: *mux.stats(),
             }
         });
+
         let now = self.metrics_now();
         self.note(now, event);
         for sent_at in cancelled {
@@ -314,15 +301,16 @@ impl Pool {
         is_wanted
     }
 
-    /// Since when a connection has been silent with a request in flight.
+    /// The time since which a connection has been silent with a request in flight.
     fn silence(&self, link: Link) -> Option<Silence> {
         lock(&self.state).mux.silence(link)
     }
 
-    /// Replaces all connections, unless that has just been done: many requests find out at the same
-    /// time.
+    /// Replaces all connections, unless that has just been done: many requests detect a wrong
+    /// store at the same time.
     pub(crate) fn reconnect(self: &Arc<Self>) {
-        let (now, mut ended) = (self.clock.now(), Vec::new());
+        let now = self.clock.now();
+        let mut ended = Vec::new();
         let old = {
             let mut state = lock(&self.state);
             if state.connections.is_none() || now < state.reconnect_from {
@@ -334,8 +322,12 @@ impl Pool {
             state.mux.on_all_broken(&error, &mut ended);
             state.connections.replace(self.tasks.child())
         };
-        old.iter().for_each(Tasks::stop);
+
+        if let Some(old) = old {
+            old.stop();
+        }
         self.dialer.path(&self.address).skip_address();
+        // The empty change completes the failed requests, and reconnects for the queued ones.
         self.change(&mut ended, |_, _, _| ());
         self.note(self.metrics_now(), PoolEvent::Recycled(now));
     }
@@ -404,7 +396,7 @@ impl Pool {
     /// Fails the requests that have passed their deadline.
     fn expire(self: &Arc<Self>) {
         let now = self.clock.now();
-        let mut late = Vec::new();
+        let mut expired = Vec::new();
         let follow_ups = {
             let mut state = lock(&self.state);
             state.mux.tick(now);
@@ -412,13 +404,13 @@ impl Pool {
                 let sent_at = state.mux.sent_at(ticket);
                 if let Some(cancelled) = state.mux.cancel(now, ticket) {
                     state.deadlines.remove(cancelled.completion.slot);
-                    late.push((cancelled, sent_at));
+                    expired.push((cancelled, sent_at));
                 }
             }
             state.follow_ups(now)
         };
         self.follow_up(follow_ups);
-        for (cancelled, sent_at) in late {
+        for (cancelled, sent_at) in expired {
             let error = self.dialer.timeout_error(&self.address, cancelled.sent);
             self.note_ended(now, &cancelled.completion, sent_at, Outcome::Failed(&error));
             cancelled.completion.complete(Err(error));
@@ -448,14 +440,14 @@ impl Pool {
         change: impl FnOnce(&mut Mux<ResponseWaiter>, Instant, &mut Ended) -> R,
     ) -> R {
         let now = self.clock.now();
-        let (result, follow_ups) = {
-            let mut state = lock(&self.state);
-            let result = change(&mut state.mux, now, ended);
-            for done in ended.iter() {
-                state.deadlines.remove(done.completion.slot);
-            }
-            (result, state.follow_ups(now))
-        };
+        let mut state = lock(&self.state);
+        let result = change(&mut state.mux, now, ended);
+        for done in ended.iter() {
+            state.deadlines.remove(done.completion.slot);
+        }
+        let follow_ups = state.follow_ups(now);
+        drop(state);
+
         self.follow_up(follow_ups);
         self.note_done(now, ended);
         complete_all(ended);
@@ -487,6 +479,28 @@ impl Pool {
 }
 
 impl PoolState {
+    /// Queues a request, and records its deadline.
+    fn enqueue(
+        &mut self,
+        now: Instant,
+        submission: Submission,
+    ) -> Result<Ticket, Rejected<ResponseWaiter>> {
+        let deadline = submission.deadline;
+        let entry = Entry {
+            part: submission.part,
+            priority: submission.priority,
+            deadline,
+            completion: ResponseWaiter {
+                reply: submission.reply,
+                queued_at: now,
+                slot: self.deadlines.next_slot(),
+            },
+        };
+        let ticket = self.mux.push(now, entry)?;
+        self.deadlines.insert(deadline, ticket);
+        Ok(ticket)
+    }
+
     fn follow_ups(&mut self, now: Instant) -> FollowUps {
         let mut follow_ups = FollowUps::default();
         while let Some(link) = self.mux.poll_connect(now) {

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tikv_core::batch_commands::frame::RequestFrame;
 use tikv_core::batch_commands::mux::Link;
+use tikv_core::driver::Instant;
 use tikv_core::plant;
 
 use super::Pool;
@@ -19,6 +20,14 @@ pub(super) struct StreamProbe {
     is_due: AtomicBool,
 }
 
+/// The last probe of a stream.
+#[derive(Clone, Copy)]
+struct SentProbe {
+    /// The start of the silence that caused it.
+    silent_since: Instant,
+    expires: Instant,
+}
+
 impl StreamProbe {
     /// The frame of the probe, once for each time that it is due.
     pub(super) fn take(&self) -> Option<RequestFrame> {
@@ -27,31 +36,34 @@ impl StreamProbe {
     }
 
     /// Sends a probe whenever the stream has been silent for the keepalive interval. Returns if
-    /// that gets no response.
+    /// a probe gets no response.
     ///
     /// The probe may wait behind a slow upload or download. So it has the keepalive timeout, or
     /// until the last deadline of the requests before it if that is later.
     pub(super) async fn watch(&self, pool: &Pool, link: Link, writer: &Writer) {
         plant!(SilentStreamKept => std::future::pending().await);
-        let (config, clock) = (pool.dialer.config(), pool.clock);
+        let config = pool.dialer.config();
+        let clock = pool.clock;
         let interval = config.keepalive_interval;
-        // The start of the silence that was probed, and when the probe expires.
-        let mut probed = None;
+        let mut probed: Option<SentProbe> = None;
         loop {
             let now = clock.now();
             let silence = pool.silence(link);
             let wake_at = match (silence, probed) {
                 (None, _) => now + interval,
-                (Some(silence), Some((since, expires))) if since == silence.since => {
-                    if expires <= now {
+                (Some(silence), Some(probe)) if probe.silent_since == silence.since => {
+                    if probe.expires <= now {
                         return;
                     }
-                    (now + interval).min(expires)
+                    (now + interval).min(probe.expires)
                 }
                 (Some(silence), _) if now < silence.since + interval => silence.since + interval,
                 (Some(silence), _) => {
                     let expires = silence.last_deadline.max(now + config.keepalive_timeout);
-                    probed = Some((silence.since, expires));
+                    probed = Some(SentProbe {
+                        silent_since: silence.since,
+                        expires,
+                    });
                     self.is_due.store(true, Ordering::Release);
                     writer.wake();
                     continue;

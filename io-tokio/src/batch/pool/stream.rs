@@ -47,7 +47,8 @@ async fn run_stream(
     link: Link,
     tasks: &Tasks,
 ) -> Result<Arc<str>, TransportError> {
-    let (conn, began) = (link.connection(), pool.metrics_now());
+    let conn = link.connection();
+    let began = pool.metrics_now();
     let connection = pool.dialer.connect(&pool.address, tasks).await;
     let is_ok = connection.is_ok();
     pool.note(
@@ -55,16 +56,19 @@ async fn run_stream(
         PoolEvent::Connected { conn, began, is_ok },
     );
     let connection = connection?;
+
     let metadata = pool
         .dialer
         .metadata(&connection, PATH, pool.forward_to.as_deref())?;
-    let (life, probe) = (StreamGuard::begin(), Arc::<StreamProbe>::default());
-    let writer = life.writer();
+    let guard = StreamGuard::begin();
+    let probe = Arc::<StreamProbe>::default();
+    let writer = guard.writer();
     if !pool.on_connected(link, writer.clone()) {
         return Ok("the connection is not needed".into());
     }
-    let frames = life.outgoing({
-        let (pool, probe) = (pool.clone(), probe.clone());
+    let frames = guard.outgoing({
+        let pool = pool.clone();
+        let probe = probe.clone();
         move || {
             Some(Frame {
                 frame: probe.take().or_else(|| pool.poll_frame(link))?,
@@ -73,16 +77,21 @@ async fn run_stream(
         }
     });
     let request = Request::from_parts(metadata, Default::default(), frames);
+
     Ok(tokio::select! {
         biased;
         Err(reason) = receive(pool, link, &connection, request) => reason,
-        () = lost_while_idle(pool, link, &connection) => "closed, because another connection to the store has timed out".into(),
-        () = probe.watch(pool, link, &writer) => "no response on the stream, even to an empty request".into(),
+        () = lost_while_idle(pool, link, &connection) => {
+            "closed, because another connection to the store has timed out".into()
+        }
+        () = probe.watch(pool, link, &writer) => {
+            "no response on the stream, even to an empty request".into()
+        }
     })
 }
 
-/// Returns once the connection may be lost, so that no retry has to find that out. With a request
-/// in flight it stays: that may only be slow, and otherwise it times out by itself.
+/// Returns once the connection may be lost, so that no retry is sent on it. A connection with a
+/// request in flight is kept: it may only be slow, and otherwise it times out by itself.
 async fn lost_while_idle(pool: &Pool, link: Link, connection: &Connection) {
     loop {
         connection.path().next_timeout().await;
@@ -103,6 +112,7 @@ async fn receive(
     // for them: the connection pulls them out of `request` meanwhile.
     let opened = Messages::open(connection.clone(), PATH, request, compression).await;
     let mut responses = opened.inspect_err(|_| connection.path().skip_address())?;
+
     let mut frame = SplitFrame::default();
     let mut ended = Vec::new();
     loop {

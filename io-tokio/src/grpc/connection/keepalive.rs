@@ -76,7 +76,7 @@ impl Calls {
         self.is_draining.store(true, Ordering::SeqCst);
     }
 
-    /// A number that is the same for as long as hyper pings.
+    /// Identifies the current period with open calls. `None` while hyper may send no pings.
     fn busy_period(&self) -> Option<u64> {
         let is_busy =
             self.open.load(Ordering::SeqCst) > 0 && !self.is_draining.load(Ordering::SeqCst);
@@ -126,21 +126,21 @@ impl Keepalive {
     pub(super) fn poll_expired(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         loop {
             ready!(self.timer.as_mut().poll(cx));
-            let (now, busy) = (Instant::now(), self.calls.busy_period());
+            let now = Instant::now();
+            let busy = self.calls.busy_period();
             let ping_at = self.last_progress.max(self.calls.consumed_at()) + self.interval;
-            let next = match busy {
-                _ if now < ping_at => {
-                    self.pinged_in = None;
-                    ping_at
-                }
-                None => now + self.interval,
-                Some(_) if self.pinged_in == busy => return Poll::Ready(self.error()),
+            let next = if now < ping_at {
+                self.pinged_in = None;
+                ping_at
+            } else if busy.is_none() {
+                now + self.interval
+            } else if self.pinged_in == busy {
+                return Poll::Ready(self.error());
+            } else {
                 // The timeout counts from now, because this process may have been paused, and hyper
                 // with it.
-                Some(_) => {
-                    self.pinged_in = busy;
-                    now + self.timeout
-                }
+                self.pinged_in = busy;
+                now + self.timeout
             };
             self.timer.as_mut().reset(next);
         }

@@ -44,6 +44,9 @@ use crate::runtime::tasks::Tasks;
 /// The largest HTTP/2 frame that a server may send. With the default of 16 KiB, a page of a scan
 /// takes many system calls. A connection may keep a buffer of this size.
 const FRAME_BYTES_MAX: u32 = 1 << 20;
+/// The lowest limit on the size of frames that HTTP/2 allows.
+const FRAME_BYTES_MIN: u32 = 16 << 10;
+const FRAMES_PER_WINDOW: u32 = 32;
 /// The largest window of HTTP/2. The connection has it, so that a stream that is not read blocks
 /// only itself.
 const WINDOW_BYTES_MAX: u32 = 0x7FFF_FFFF;
@@ -63,7 +66,18 @@ pub(crate) struct Connection {
 
 /// An extension of a request, which is set whenever a part of its response arrives.
 #[derive(Clone, Default)]
-pub(crate) struct DataArrived(pub(crate) Arc<AtomicBool>);
+pub(crate) struct DataArrived(Arc<AtomicBool>);
+
+impl DataArrived {
+    fn set(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether data has arrived since the last call.
+    pub(crate) fn take(&self) -> bool {
+        self.0.swap(false, Ordering::Relaxed)
+    }
+}
 
 struct ConnectionShared {
     /// The scheme and the authority of all requests.
@@ -98,12 +112,15 @@ impl Connection {
         });
         let keepalive = Keepalive::new(config, shared.calls.clone(), path);
         let (transport, preface) = Transport::new(stream, keepalive);
+
+        // Only whole frames show a call's progress, which matters on a slow link.
+        let frame_bytes =
+            (window_bytes / FRAMES_PER_WINDOW).clamp(FRAME_BYTES_MIN, FRAME_BYTES_MAX);
         let started = Builder::new(shared.tasks.clone())
             .timer(TokioTimer::new())
             .keep_alive_interval(config.keepalive_interval)
             .keep_alive_timeout(PING_TIMEOUT)
-            // Only whole frames show a call's progress, which matters on a slow link.
-            .max_frame_size((window_bytes / 32).clamp(16 << 10, FRAME_BYTES_MAX))
+            .max_frame_size(frame_bytes)
             .initial_stream_window_size(window_bytes)
             .initial_connection_window_size(WINDOW_BYTES_MAX)
             // h2 tracks few cancelled calls, and counts late responses to others as server faults.
@@ -120,7 +137,8 @@ impl Connection {
             });
             sender
         });
-        // After an I/O error, this has the original one.
+
+        // The preface is checked first: it has the original I/O error, and hyper only a copy.
         let closed = |_| io::Error::from(io::ErrorKind::ConnectionReset);
         preface.await.map_err(closed)??;
         let sender = sender.map_err(|error| io::Error::other(&*status::cause(&error)))?;
@@ -196,49 +214,52 @@ impl Service<Request<Body>> for Connection {
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let mut call = OpenCall::begin(self.clone());
         Box::pin(async move {
-            let mut uri = call.0.shared.origin.clone().into_parts();
+            let mut uri = call.connection.shared.origin.clone().into_parts();
             uri.path_and_query = request.uri().path_and_query().cloned();
             *request.uri_mut() = Uri::from_parts(uri)?;
             let agent = request.headers_mut().entry(USER_AGENT);
             agent.or_insert(HeaderValue::from_static(AGENT));
             let arrived = request.extensions_mut().remove();
-            match call.0.sender.try_send_request(request).await {
-                Ok(mut response) => {
-                    remove_details(response.headers_mut());
-                    // tonic would read an error page as a message. Without one, it maps the status.
-                    if response.status() != StatusCode::OK {
-                        return Ok(response.map(|_| Body::empty()));
-                    }
-                    check_content_type(response.headers())?;
-                    Ok(response.map(|body| {
-                        Body::new(ResponseBody {
-                            body,
-                            call,
-                            arrived,
-                        })
-                    }))
-                }
+
+            let mut response = match call.connection.sender.try_send_request(request).await {
+                Ok(response) => response,
                 // hyper returns a request that it has not begun to send.
-                Err(error) if error.message().is_some() => Err(NotSent.into()),
-                Err(error) => Err(error.into_error().into()),
+                Err(error) if error.message().is_some() => return Err(NotSent.into()),
+                Err(error) => return Err(error.into_error().into()),
+            };
+
+            remove_details(response.headers_mut());
+            // tonic would read an error page as a message. Without one, it maps the status.
+            if response.status() != StatusCode::OK {
+                return Ok(response.map(|_| Body::empty()));
             }
+            check_content_type(response.headers())?;
+            Ok(response.map(|body| {
+                Body::new(ResponseBody {
+                    body,
+                    call,
+                    arrived,
+                })
+            }))
         })
     }
 }
 
 /// An open call. It keeps its connection open.
-struct OpenCall(Connection);
+struct OpenCall {
+    connection: Connection,
+}
 
 impl OpenCall {
     fn begin(connection: Connection) -> Self {
         connection.shared.calls.begin();
-        OpenCall(connection)
+        OpenCall { connection }
     }
 }
 
 impl Drop for OpenCall {
     fn drop(&mut self) {
-        self.0.shared.calls.end();
+        self.connection.shared.calls.end();
     }
 }
 
@@ -257,9 +278,9 @@ impl http_body::Body for ResponseBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
         let mut frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        self.call.0.shared.calls.on_consumed();
-        if let Some(DataArrived(arrived)) = &self.arrived {
-            arrived.store(true, Ordering::Relaxed);
+        self.call.connection.shared.calls.on_consumed();
+        if let Some(arrived) = &self.arrived {
+            arrived.set();
         }
         if let Some(Ok(frame)) = &mut frame
             && let Some(trailers) = frame.trailers_mut()

@@ -33,13 +33,19 @@ impl std::error::Error for NotHttp2 {}
 pub(super) struct Transport {
     stream: BoxStream,
     keepalive: Keepalive,
-    /// Until the type of the first frame is known: its waiter, and the number of bytes read so far.
-    preface: Option<(oneshot::Sender<io::Result<()>>, usize)>,
+    /// `None` once the type of the first frame is known.
+    preface: Option<PendingPreface>,
     is_write_blocked: bool,
 }
 
+/// The wait for the server's first frame.
+struct PendingPreface {
+    waiter: oneshot::Sender<io::Result<()>>,
+    bytes_read: usize,
+}
+
 impl Transport {
-    /// The receiver learns that the server speaks HTTP/2, or the error that came first.
+    /// The receiver gets `Ok` once the server has sent its HTTP/2 settings, or the first error.
     pub(super) fn new(
         stream: BoxStream,
         keepalive: Keepalive,
@@ -48,7 +54,10 @@ impl Transport {
         let transport = Transport {
             stream,
             keepalive,
-            preface: Some((sender, 0)),
+            preface: Some(PendingPreface {
+                waiter: sender,
+                bytes_read: 0,
+            }),
             is_write_blocked: false,
         };
         (transport, receiver)
@@ -70,6 +79,7 @@ impl Transport {
             Ok(Poll::Pending) => ready!(self.keepalive.poll_expired(cx)),
             Err(panic) => io::Error::other(&*panic_message(&*panic)),
         };
+
         self.keepalive.on_error(&error);
         let copy = io::Error::new(error.kind(), error.to_string());
         self.end_preface(Err(error));
@@ -78,17 +88,17 @@ impl Transport {
 
     fn on_read(&mut self, bytes: &[u8]) {
         self.keepalive.on_progress();
-        let Some((_, read)) = &mut self.preface else {
+        let Some(preface) = &mut self.preface else {
             return;
         };
-        match bytes.get(TYPE_INDEX - *read) {
+        match bytes.get(TYPE_INDEX - preface.bytes_read) {
             Some(&SETTINGS) => self.end_preface(Ok(())),
             Some(_) => self.end_preface(Err(io::Error::other(NotHttp2))),
             None if bytes.is_empty() => {
                 let message = "the server closed the connection";
                 self.end_preface(Err(io::Error::new(io::ErrorKind::UnexpectedEof, message)));
             }
-            None => *read += bytes.len(),
+            None => preface.bytes_read += bytes.len(),
         }
     }
 
@@ -103,9 +113,9 @@ impl Transport {
     }
 
     fn end_preface(&mut self, result: io::Result<()>) {
-        if let Some((waiter, _)) = self.preface.take() {
+        if let Some(preface) = self.preface.take() {
             // The attempt may have timed out.
-            let _ = waiter.send(result);
+            let _ = preface.waiter.send(result);
         }
     }
 }

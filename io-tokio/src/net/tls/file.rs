@@ -54,9 +54,13 @@ struct Pipe {
 /// Identifies a pipe under all its paths, such as `/dev/stdin` and `/dev/fd/0`.
 #[derive(PartialEq, Eq)]
 enum PipeId {
-    /// The device, the inode, and the time of creation, since inodes are used again.
     #[cfg_attr(not(unix), expect(dead_code))]
-    Inode(u64, u64, Option<SystemTime>),
+    Inode {
+        device: u64,
+        inode: u64,
+        /// Distinguishes pipes that reuse an inode.
+        created: Option<SystemTime>,
+    },
     #[cfg_attr(unix, expect(dead_code))]
     Name(String),
 }
@@ -64,7 +68,8 @@ enum PipeId {
 impl Pipe {
     /// The pipe that a path names. Begins to read it if it is new.
     fn at(path: &Path) -> io::Result<Option<Arc<Pipe>>> {
-        let (id, mut recent) = (PipeId::of(path), lock(&RECENT));
+        let id = PipeId::of(path);
+        let mut recent = lock(&RECENT);
         let mut usable = recent.iter().rev().filter(|pipe| !pipe.has_failed());
         let id = match id {
             Ok(Some(id)) => id,
@@ -75,14 +80,20 @@ impl Pipe {
         if let Some(known) = usable.find(|pipe| pipe.id == id) {
             return Ok(Some(known.clone()));
         }
+
         let pipe = Pipe::start(path, id)?;
         recent.push_back(pipe.clone());
         if recent.len() > RECENT_MAX {
             recent.pop_front();
         }
         drop(recent);
+
         let is_pending = |read: &mut Option<_>| read.is_none();
-        drop((pipe.has_ended).wait_timeout_while(lock(&pipe.read), FIRST_WAIT, is_pending));
+        let read = lock(&pipe.read);
+        drop(
+            pipe.has_ended
+                .wait_timeout_while(read, FIRST_WAIT, is_pending),
+        );
         Ok(Some(pipe))
     }
 
@@ -102,9 +113,15 @@ impl Pipe {
     /// serve a FIFO in a loop, and so renew certificates.
     fn read_again(self: &Arc<Self>) {
         let is_same = || PipeId::of(&self.path).is_ok_and(|id| id.as_ref() == Some(&self.id));
-        if is_fifo(&self.path) && is_same() && !self.has_reader.swap(true, Ordering::AcqRel) {
-            let is_reading = self.spawn_reader().is_ok();
-            self.has_reader.fetch_and(is_reading, Ordering::AcqRel);
+        if !is_fifo(&self.path) || !is_same() {
+            return;
+        }
+        let had_reader = self.has_reader.swap(true, Ordering::AcqRel);
+        if had_reader {
+            return;
+        }
+        if self.spawn_reader().is_err() {
+            self.has_reader.store(false, Ordering::Release);
         }
     }
 
@@ -113,7 +130,8 @@ impl Pipe {
         // Not one of tokio's threads, for which the runtime would wait at its end.
         let thread = thread::Builder::new().name("tikv-pem".into());
         thread.spawn(move || {
-            let (new, mut read) = (pem::read_file(&pipe.path), lock(&pipe.read));
+            let new = pem::read_file(&pipe.path);
+            let mut read = lock(&pipe.read);
             if read.is_none() || new.as_ref().is_ok_and(|bytes| !bytes.is_empty()) {
                 *read = Some(new);
             }
@@ -156,7 +174,11 @@ impl PipeId {
         let kind = file.file_type();
         let is_pipe =
             kind.is_fifo() || kind.is_char_device() && std::fs::File::open(path)?.is_terminal();
-        Ok(is_pipe.then(|| PipeId::Inode(file.dev(), file.ino(), file.created().ok())))
+        Ok(is_pipe.then(|| PipeId::Inode {
+            device: file.dev(),
+            inode: file.ino(),
+            created: file.created().ok(),
+        }))
     }
 
     /// Reading the metadata of a named pipe would connect to it, so only the name counts.

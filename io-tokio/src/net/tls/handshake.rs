@@ -15,8 +15,8 @@ use crate::net::connector::BoxStream;
 const ALPN_HTTP2: &[u8] = b"h2";
 
 impl Tls {
-    /// Reads all files, and names the first part that is wrong. While a pipe has not ended, the
-    /// files are left to [`connect`](Self::connect).
+    /// Validates the PEM files and the server name, and returns the first error. If a file is a
+    /// pipe that is still being read, [`connect`](Self::connect) validates the files instead.
     pub(crate) fn check(&self) -> Result<(), String> {
         if !self.awaits_pipe() {
             self.load()?;
@@ -34,17 +34,20 @@ impl Tls {
         version: HttpVersion,
         stream: BoxStream,
     ) -> io::Result<BoxStream> {
-        // An error may pass: a file is being replaced, or a pipe has not ended yet.
+        // An error may be temporary: a file is being replaced, or a pipe has not ended yet.
         let (mut config, skipped) = self.load().map_err(io::Error::other)?;
         // Without ALPN, a server speaks HTTP/1.1.
         let alpn = (version == HttpVersion::Two).then_some(ALPN_HTTP2);
         config.alpn_protocols.extend(alpn.map(Vec::from));
+
         let name = self.server_name.as_deref().unwrap_or(host).to_owned();
         let name = ServerName::try_from(name).map_err(io::Error::other)?;
         let connector = TlsConnector::from(Arc::new(config));
         let stream = connector.connect(name, stream).await;
         let stream = stream.map_err(|error| self.with_skipped(error, skipped))?;
-        if stream.get_ref().1.alpn_protocol() != alpn {
+
+        let (_, session) = stream.get_ref();
+        if session.alpn_protocol() != alpn {
             return Err(io::Error::other("the server did not negotiate HTTP/2"));
         }
         Ok(Box::new(stream))
@@ -76,7 +79,9 @@ struct SkippedIssuer {
 impl fmt::Display for SkippedIssuer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const SHOWN_MAX: usize = 3;
-        let (error, ca, count) = (&self.error, &self.ca, self.skipped.len());
+        let error = &self.error;
+        let ca = &self.ca;
+        let count = self.skipped.len();
         write!(
             f,
             "{error}; {count} of the certificates in {ca} can't be used"

@@ -24,17 +24,18 @@ impl Tls {
     /// may write them in any order.
     pub(super) fn awaits_pipe(&self) -> bool {
         let identity = self.identity.iter().flat_map(|(chain, key)| [chain, key]);
-        identity
-            .chain([&self.ca])
-            .filter(|it| it.awaits_pipe())
-            .count()
-            > 0
+        let mut is_waiting = false;
+        for pem in identity.chain([&self.ca]) {
+            is_waiting |= pem.awaits_pipe();
+        }
+        is_waiting
     }
 
     /// Reads all files. Also returns the certificates that can't be authorities.
     pub(super) fn load(&self) -> Result<(ClientConfig, Vec<Skipped>), String> {
         let authorities = pem::authorities(&self.ca.read(Role::Ca)?, Peer::Server);
         let authorities = authorities.map_err(|problem| self.ca.explain(Role::Ca, &problem))?;
+
         let provider = provider()?;
         let builder = ClientConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
@@ -61,7 +62,8 @@ fn provider() -> Result<Arc<CryptoProvider>, &'static str> {
 }
 
 fn identity(chain: &Pem, key: &Pem, provider: &CryptoProvider) -> Result<CertifiedKey, String> {
-    let (certificates, keys) = (chain.read(Role::Certificate)?, key.read(Role::Key)?);
+    let certificates = chain.read(Role::Certificate)?;
+    let keys = key.read(Role::Key)?;
     pem::identity(&certificates, &keys, provider).map_err(|problem| match problem {
         IdentityProblem::Chain(problem) => chain.explain(Role::Certificate, &problem),
         IdentityProblem::Key(Problem::KeyMismatch) => format!(

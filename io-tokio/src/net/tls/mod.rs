@@ -243,7 +243,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_key_is_shown() {
+    fn debug_output_omits_the_private_key() {
         let tls = Tls::ca_pem("ca").identity_pem("certificate", "secret");
         assert!(!format!("{tls:?}").contains("secret"));
     }

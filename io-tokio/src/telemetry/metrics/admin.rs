@@ -38,12 +38,7 @@ pub(super) fn record(series: &Series, measure: AdminMeasure) {
             is_ok,
             is_compatible,
         } => {
-            let result = match (is_ok, is_compatible) {
-                (true, false) => "ok",
-                (true, true) => "ok_compatible",
-                (false, false) => "fail",
-                (false, true) => "fail_compatible",
-            };
+            let result = safe_point_load_label(is_ok, is_compatible);
             series.count(&SAFE_POINT_LOADS, [result], 1);
         }
         AdminMeasure::SafeTimestamp {
@@ -78,6 +73,17 @@ pub(super) fn record(series: &Series, measure: AdminMeasure) {
         AdminMeasure::RangeTaskWait { task, time } => series.time(&RANGE_WAIT, [task], time),
         _ => {}
     }
+}
+
+fn safe_point_load_label(is_ok: bool, is_compatible: bool) -> &'static str {
+    if is_compatible {
+        return if is_ok {
+            "ok_compatible"
+        } else {
+            "fail_compatible"
+        };
+    }
+    if is_ok { "ok" } else { "fail" }
 }
 
 /// The number of running GC workers. Only they keep the safe point current: without one, the alert

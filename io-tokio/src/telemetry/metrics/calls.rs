@@ -41,12 +41,14 @@ impl CallTypes {
     }
 
     pub(super) fn record(&self, series: &Series, ended: &EndedCall) {
-        let (call, time) = (ended.call, ended.time);
+        let call = ended.call;
+        let time = ended.time;
         let is_known = COMMON_CALLS.contains(&call) || read(&self.0).contains(call);
         if !is_known {
             write(&self.0).insert(call);
         }
         series.count(&CALLS, [call, ended.result.name()], 1);
+
         let Some(short) = call.strip_prefix("raw_") else {
             return series.time(&TXN_CALLS, [call, scope(ended.is_internal)], time);
         };

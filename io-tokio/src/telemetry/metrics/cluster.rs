@@ -66,6 +66,7 @@ impl Stores {
         if cluster.is_closed {
             return readings.remove(series, cluster.client);
         }
+
         let interval = cluster.low_resolution_interval.as_micros() as u64;
         let mut values = BTreeMap::from([
             (GaugeId::PdLiveness, u64::from(cluster.is_pd_down)),
@@ -73,7 +74,8 @@ impl Stores {
             (GaugeId::TsoIntervalMicros, interval),
         ]);
         for store in &cluster.stores {
-            let (id, label) = (store.id, &*decimal(store.id));
+            let id = store.id;
+            let label = &*decimal(store.id);
             values.extend([
                 (GaugeId::Info(id, store.address.clone()), 1),
                 (GaugeId::Liveness(id), u64::from(store.is_unreachable)),
@@ -86,6 +88,7 @@ impl Stores {
                 series.keep(&FLOWS, [kind, label], reads as f64);
             }
         }
+
         readings.replace(series, cluster.client, values);
         let known = &readings.of_gauges;
         lock(&self.flows).retain(|store, _| known.contains_key(&GaugeId::Liveness(*store)));
@@ -101,7 +104,7 @@ impl Stores {
         readings.of_gauges.keys().filter_map(id).collect()
     }
 
-    /// The current addresses of those stores.
+    /// The current addresses of the stores that a client knows.
     pub(super) fn addresses(&self) -> BTreeSet<Arc<str>> {
         let address = |gauge: &GaugeId| match gauge {
             GaugeId::Info(_, address) => Some(address.clone()),
@@ -112,7 +115,13 @@ impl Stores {
     }
 
     pub(super) fn count_flow(&self, store: u64, is_leader: bool) {
-        lock(&self.flows).entry(store).or_default()[usize::from(is_leader)] += 1;
+        let mut flows = lock(&self.flows);
+        let [to_follower, to_leader] = flows.entry(store).or_default();
+        if is_leader {
+            *to_leader += 1;
+        } else {
+            *to_follower += 1;
+        }
     }
 
     /// Updates the liveness of a store, or of PD for `None`, before the client's next reading.
@@ -134,7 +143,7 @@ impl Stores {
         readings.change(series, client, &gauge, old, Some(value));
     }
 
-    /// Forgets all clients.
+    /// Removes the readings of all clients.
     pub(super) fn clear(&self, series: &Series) {
         let mut readings = lock(&self.readings);
         while let Some(&client) = readings.of_clients.keys().next() {
@@ -173,7 +182,9 @@ impl Readings {
         if let Some(old) = old {
             values.remove(&(old, client));
         }
-        values.extend(new.map(|new| (new, client)));
+        if let Some(new) = new {
+            values.insert((new, client));
+        }
         let highest = values.last().map(|(value, _)| *value as f64);
         if highest.is_none() {
             self.of_gauges.remove(gauge);

@@ -72,8 +72,8 @@ static PENDING: Metric<Histogram, 1> = Metric::new(Description {
 
 /// The description of a metric, whose type may depend on the configuration.
 pub(super) fn as_configured<'a>(series: &Series, metric: &'a Description) -> &'a Description {
-    if series.config.pending_requests_histogram && metric.name == PENDING.0.name {
-        return &PENDING.0;
+    if series.config.pending_requests_histogram && metric.name == PENDING.description.name {
+        return &PENDING.description;
     }
     metric
 }
@@ -197,6 +197,7 @@ impl PoolMeter {
             .any(|it| it.status == ConnectionStatus::Ready);
         let mut addresses = self.forward_to.iter().chain([&self.target]);
         let is_present = is_connected || addresses.all(|it| known.contains(it));
+
         let absences = {
             let absences = &mut lock(&self.history).absences;
             *absences = if is_present {
@@ -214,21 +215,23 @@ impl PoolMeter {
     /// Sets the gauges of the connections. All states are 0 after the pool `is_closed`.
     pub(crate) fn record_connections(&self, readings: &[ConnectionReading], is_closed: bool) {
         for (conn, reading) in readings.iter().enumerate() {
-            let id = match self.forward_to.is_some() {
-                true => format!("{}-to-{}", self.target, self.store),
-                false => format!("{}-{conn}", self.target),
+            let id = if self.forward_to.is_some() {
+                format!("{}-to-{}", self.target, self.store)
+            } else {
+                format!("{}-{conn}", self.target)
             };
             for (status, name) in STATES {
                 let is_current = !is_closed && status == reading.status;
                 self.series
                     .set(&STATE, [&id, &self.target, name], is_current.into());
             }
+
             let retired = {
-                let known = &mut lock(&self.history).connections[conn];
+                let connection = &mut lock(&self.history).connections[conn];
                 // A frame may have been taken since the reading, or not be counted yet.
-                let total = known.tracked.saturating_sub(reading.in_flight as u64);
-                let more = total.saturating_sub(known.retired);
-                known.retired += more;
+                let total = connection.tracked.saturating_sub(reading.in_flight as u64);
+                let more = total.saturating_sub(connection.retired);
+                connection.retired += more;
                 more
             };
             self.with_labels(conn, |labels| self.series.count(&RETIRED, labels, retired));
@@ -236,18 +239,16 @@ impl PoolMeter {
     }
 
     fn on_sent(&self, now: Instant, conn: usize, requests: u64, pending: usize) {
-        let (series, target) = (&*self.series, &*self.target);
-        let (head_at, last_head_at, sent_at) = {
-            let mut history = lock(&self.history);
-            history.connections[conn].tracked += requests;
-            // Requests that are left in the queue begin the next batch.
-            let head_at = std::mem::replace(&mut history.head_at, now);
-            (
-                head_at,
-                history.last_head_at.replace(head_at),
-                history.sent_at.replace(now),
-            )
-        };
+        let series = &*self.series;
+        let target = &*self.target;
+        let mut history = lock(&self.history);
+        history.connections[conn].tracked += requests;
+        // Requests that are left in the queue begin the next batch.
+        let head_at = std::mem::replace(&mut history.head_at, now);
+        let last_head_at = history.last_head_at.replace(head_at);
+        let sent_at = history.sent_at.replace(now);
+        drop(history);
+
         series.observe(&BATCH_SIZE, [target], requests as f64);
         if series.config.pending_requests_histogram {
             series.observe(&PENDING, [target], pending as f64);
@@ -270,9 +271,8 @@ impl PoolMeter {
             now,
         );
         let waited = at.since(since);
-        let sent = UNIX_EPOCH.checked_add(Duration::from_nanos(tikv_send_time_ns));
-        let sent = sent.filter(|_| tikv_send_time_ns > 0);
-        let delay = sent.and_then(|sent| SystemTime::now().duration_since(sent).ok());
+        let delay = time_since_sent(tikv_send_time_ns);
+
         self.with_labels(conn, |labels @ [target, conn, forward]| {
             series.time(&RECV_LOOP, [target, conn, forward, "recv"], waited);
             series.time(
@@ -318,13 +318,13 @@ impl PoolMeter {
     fn on_connected(&self, now: Instant, conn: usize, began: Instant, is_ok: bool) {
         self.series.time(&ESTABLISH, [], now.since(began));
         let mut history = lock(&self.history);
-        let known = &mut history.connections[conn];
-        known.receiving_since = now;
+        let connection = &mut history.connections[conn];
+        connection.receiving_since = now;
         // Streams are reopened on demand, so the time before the first attempt is no outage.
-        if std::mem::take(&mut known.is_broken) {
-            known.reopening_since = Some(began);
+        if std::mem::take(&mut connection.is_broken) {
+            connection.reopening_since = Some(began);
         }
-        if let Some(since) = known.reopening_since.take_if(|_| is_ok) {
+        if is_ok && let Some(since) = connection.reopening_since.take() {
             drop(history);
             self.series.time(&UNAVAILABLE, [], now.since(since));
         }
@@ -335,6 +335,15 @@ impl PoolMeter {
         let forward = if self.forward_to.is_some() { "1" } else { "0" };
         record([&self.target, &decimal(conn as u64), forward]);
     }
+}
+
+/// The wall-clock time since TiKV sent a frame. `None` if its time is missing or in the future.
+fn time_since_sent(tikv_send_time_ns: u64) -> Option<Duration> {
+    if tikv_send_time_ns == 0 {
+        return None;
+    }
+    let sent = UNIX_EPOCH.checked_add(Duration::from_nanos(tikv_send_time_ns))?;
+    SystemTime::now().duration_since(sent).ok()
 }
 
 const STATES: [(ConnectionStatus, &str); 4] = [

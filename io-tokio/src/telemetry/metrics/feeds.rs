@@ -73,20 +73,20 @@ impl Feeds {
                 lag,
                 held_bytes,
             } => self.update(series, |feeds| {
-                feeds.change(feed, |it| (it.lag, it.held_bytes) = (lag, held_bytes));
+                feeds.change(feed, |reading| {
+                    reading.lag = lag;
+                    reading.held_bytes = held_bytes;
+                });
             }),
             FeedMeasure::Spilled { feed, bytes } => self.update(series, |feeds| {
-                feeds.change(feed, |it| it.spilled_bytes = bytes);
+                feeds.change(feed, |reading| reading.spilled_bytes = bytes);
             }),
             FeedMeasure::Behind { cause } => series.count(&BEHIND, [cause], 1),
             FeedMeasure::Ended { feed } => self.update(series, |feeds| _ = feeds.remove(feed)),
             FeedMeasure::Registration { cause } => series.count(&REGISTRATIONS, [cause], 1),
             FeedMeasure::Error { is_temporary } => {
-                series.count(
-                    &ERRORS,
-                    [if is_temporary { "temporary" } else { "final" }],
-                    1,
-                );
+                let kind = if is_temporary { "temporary" } else { "final" };
+                series.count(&ERRORS, [kind], 1);
             }
             FeedMeasure::Pass => series.count(&PASSES, [], 1),
             _ => {}

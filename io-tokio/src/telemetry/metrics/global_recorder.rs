@@ -37,10 +37,18 @@ impl RecorderId {
 /// then waits for a short-lived thread, which happens once or twice in most programs.
 pub(super) fn detect() {
     let current = metrics::with_recorder(RecorderId::of);
-    if current.is_global() || CHECKED.replace(Some(current)) == Some(current) {
+    if current.is_global() {
         return;
     }
+    let last_checked = CHECKED.replace(Some(current));
+    if last_checked == Some(current) {
+        return;
+    }
+
     // Only a new thread certainly has no local recorder.
-    let find = || GLOBAL.store(metrics::with_recorder(RecorderId::of).0, Ordering::Relaxed);
+    let find = || {
+        let RecorderId(id) = metrics::with_recorder(RecorderId::of);
+        GLOBAL.store(id, Ordering::Relaxed);
+    };
     thread_end::catch(|| std::thread::Builder::new().spawn(find).map(|it| it.join()));
 }

@@ -37,7 +37,10 @@ struct Lookup<H> {
 impl Drop for Handles {
     /// This runs the recorder's code when a thread ends, where a panic would abort the process.
     fn drop(&mut self) {
-        thread_end::catch(|| (self.counter.0, self.histogram.0) = (None, None));
+        thread_end::catch(|| {
+            self.counter = CachedHandle::default();
+            self.histogram = CachedHandle::default();
+        });
     }
 }
 

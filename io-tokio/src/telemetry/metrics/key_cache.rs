@@ -34,13 +34,23 @@ impl SeriesId {
         }
         SeriesId(hash)
     }
+
+    #[inline]
+    fn as_hash(self) -> u64 {
+        self.0
+    }
 }
 
 /// The keys of one cache that a thread has used.
 struct KeysOfThread {
     /// Keeps the address of the cache from being reused.
     cache: Weak<Mutex<KeyTable>>,
-    keys: HashTable<(SeriesId, (Arc<Key>, Handles))>,
+    keys: HashTable<(SeriesId, KeyWithHandles)>,
+}
+
+struct KeyWithHandles {
+    key: Arc<Key>,
+    handles: Handles,
 }
 
 thread_local! {
@@ -56,8 +66,10 @@ impl KeyCache {
         let found = OF_THREAD.try_with(|caches| {
             let mut caches = caches.try_borrow_mut().ok()?;
             let index = self.search(&caches).ok()?;
-            let (_, (key, handles)) = caches[index].keys.find_mut(id.0, |it| it.0 == id)?;
-            act(key, handles);
+            let (_, entry) = caches[index]
+                .keys
+                .find_mut(id.as_hash(), |(other, _)| *other == id)?;
+            act(&entry.key, &mut entry.handles);
             Some(())
         });
         found.is_ok_and(|found| found.is_some())
@@ -75,11 +87,16 @@ impl KeyCache {
                 caches.retain(|it| it.cache.strong_count() > 0);
             }
             let index = self.search(&caches).unwrap_or_else(|index| {
-                let (cache, keys) = (Arc::downgrade(&self.0), HashTable::new());
+                let cache = Arc::downgrade(&self.0);
+                let keys = HashTable::new();
                 caches.insert(index, KeysOfThread { cache, keys });
                 index
             });
-            get_or_insert(&mut caches[index].keys, id, (shared, Handles::default()));
+            let entry = KeyWithHandles {
+                key: shared,
+                handles: Handles::default(),
+            };
+            get_or_insert(&mut caches[index].keys, id, entry);
         });
     }
 
@@ -93,8 +110,13 @@ fn get_or_insert<T>(table: &mut HashTable<(SeriesId, T)>, id: SeriesId, new: T) 
     if table.len() >= KEYS_MAX {
         table.clear();
     }
-    let entry = table.entry(id.0, |it| it.0 == id, |it| it.0.0);
-    &entry.or_insert((id, new)).into_mut().1
+    let entry = table.entry(
+        id.as_hash(),
+        |(other, _)| *other == id,
+        |(other, _)| other.as_hash(),
+    );
+    let (_, value) = entry.or_insert((id, new)).into_mut();
+    value
 }
 
 /// Bounds the cache: the application chooses request sources, and stores come and go.
@@ -118,7 +140,7 @@ mod tests {
                 ids.extend(
                     METRICS
                         .iter()
-                        .map(|it| SeriesId::new(it, &[first, second]).0),
+                        .map(|it| SeriesId::new(it, &[first, second]).as_hash()),
                 );
             }
         }
@@ -127,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_keeps_the_keys_of_its_drivers_apart_and_forgets_dropped_ones() {
+    fn a_thread_caches_keys_per_driver_and_evicts_those_of_dropped_drivers() {
         let id = SeriesId::new(&KEYS_MAX, &["value"]);
         let has_key = |cache: &KeyCache| cache.with(id, |_, _| ());
         let filled = || {

@@ -183,7 +183,9 @@ mod tests {
         for metric in descriptions() {
             let kind = format!("{:?}", metric.kind).to_lowercase();
             let labels: Vec<String> = metric.labels.iter().map(|it| format!("`{it}`")).collect();
-            let (name, labels, about) = (metric.name, labels.join(", "), metric.about);
+            let name = metric.name;
+            let labels = labels.join(", ");
+            let about = metric.about;
             let row = format!("| `{name}` | {kind} | {labels} | {about} |");
             assert!(page.lines().any(|line| line == row), "{row}");
         }

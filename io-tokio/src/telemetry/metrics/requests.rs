@@ -35,11 +35,13 @@ metrics! {
 }
 
 pub(super) fn record(series: &Series, ended: &EndedRequest<'_>) {
-    let (request, time) = (ended.request, ended.time);
-    let (store, command) = (&*decimal(request.store), command_label(request.command));
-    let yes_or_no = |is_so: bool| if is_so { "true" } else { "false" };
-    let stale = yes_or_no(ended.read_from == Some(ReadFrom::Stale));
-    let scope = yes_or_no(ended.is_internal);
+    let request = ended.request;
+    let time = ended.time;
+    let store = &*decimal(request.store);
+    let command = command_label(request.command);
+    let bool_label = |value: bool| if value { "true" } else { "false" };
+    let stale = bool_label(ended.read_from == Some(ReadFrom::Stale));
+    let scope = bool_label(ended.is_internal);
     series.time(&REQUESTS, [command, store, stale, scope], time);
     if let Some(error) = ended.error {
         series.count(&RPC_ERRORS, [error, store], 1);
@@ -47,6 +49,7 @@ pub(super) fn record(series: &Series, ended: &EndedRequest<'_>) {
     if request.store == PD {
         return;
     }
+
     let source = if ended.source.is_empty() {
         "unknown"
     } else {
@@ -68,6 +71,7 @@ pub(super) fn record(series: &Series, ended: &EndedRequest<'_>) {
         series.count(&FORWARDED, [&decimal(via), store, command, result], 1);
     }
     record_traffic(series, ended);
+
     let Some(response) = ended.response else {
         return;
     };
@@ -101,13 +105,17 @@ fn record_traffic(series: &Series, ended: &EndedRequest<'_>) {
     } else {
         "local"
     };
-    let (sent, received) = (ended.request.bytes, ended.response.map(|it| it.bytes));
+    let sent = ended.request.bytes;
+    let received = ended.response.map(|it| it.bytes);
     if ended.is_of_stale_read {
         series.count(&STALE_REQUESTS, [zone], 1);
         series.count(&STALE_BYTES, [zone, "out"], sent);
         series.count(&STALE_BYTES, [zone, "in"], received.unwrap_or(0));
     }
-    if let (true, Some(from), Some(received)) = (ended.is_zone_known, ended.read_from, received) {
+    if ended.is_zone_known
+        && let Some(from) = ended.read_from
+        && let Some(received) = received
+    {
         // As in client-go, `follower` stands for replica reads only.
         let role = if from == ReadFrom::Replica {
             "follower"
@@ -120,17 +128,19 @@ fn record_traffic(series: &Series, ended: &EndedRequest<'_>) {
 
 /// Records TiKV's service level indicators. (client-go: `ObserveReadSLI`)
 fn record_read_indicators(series: &Series, response: &ResponseInfo) {
-    let (scan, time) = (&response.server.scan, response.server.time.kv_read);
+    let scan = &response.server.scan;
+    let time = response.server.time.kv_read;
     if scan.processed_keys == 0 || time.is_zero() {
         return;
     }
-    match scan.processed_keys <= SMALL_READ_KEYS && scan.processed_bytes < SMALL_READ_BYTES {
-        true => series.time(&SMALL_READS, [], time),
-        false => series.observe(
+    if scan.processed_keys <= SMALL_READ_KEYS && scan.processed_bytes < SMALL_READ_BYTES {
+        series.time(&SMALL_READS, [], time);
+    } else {
+        series.observe(
             &THROUGHPUT,
             [],
             scan.processed_bytes as f64 / time.as_secs_f64(),
-        ),
+        );
     }
 }
 
