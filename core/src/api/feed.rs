@@ -99,10 +99,22 @@ pub struct WatchRange {
     range: KeyRange,
     after: Option<Timestamp>,
     old_values: bool,
-    barrier: Option<(String, Duration)>,
+    barrier: Option<BarrierOption>,
     max_bytes: Option<usize>,
-    spill: Option<(PathBuf, u64)>,
+    spill: Option<SpillOption>,
     may_split: bool,
+}
+
+/// The arguments of [`WatchRange::barrier`].
+struct BarrierOption {
+    name: String,
+    ttl: Duration,
+}
+
+/// The arguments of [`WatchRange::spill_to`].
+struct SpillOption {
+    folder: PathBuf,
+    limit: u64,
 }
 
 impl WatchRange {
@@ -140,7 +152,10 @@ impl WatchRange {
     /// [`Barrier`]: crate::Barrier
     /// [`Gc::barrier`]: crate::Gc::barrier
     pub fn barrier(mut self, name: &str, ttl: Duration) -> Self {
-        self.barrier = Some((name.to_owned(), ttl));
+        self.barrier = Some(BarrierOption {
+            name: name.to_owned(),
+            ttl,
+        });
         self
     }
 
@@ -185,7 +200,10 @@ impl WatchRange {
     /// # }
     /// ```
     pub fn spill_to(mut self, folder: impl Into<PathBuf>, limit: u64) -> Self {
-        self.spill = Some((folder.into(), limit));
+        self.spill = Some(SpillOption {
+            folder: folder.into(),
+            limit,
+        });
         self
     }
 
@@ -201,46 +219,55 @@ impl WatchRange {
         self
     }
 
-    async fn start(self, call: &Call<'_>) -> Result<ChangeFeed> {
-        let (handle, services) = (&self.client.handle, &self.client.shared.read_services);
-        let pd = &handle.cluster.pd;
+    fn check_options(&self) -> Result<()> {
         if self.max_bytes == Some(0) {
             return Err(Error::invalid_argument("`max_bytes` of a change feed is 0"));
         }
-        if self
-            .barrier
-            .as_ref()
-            .is_some_and(|(name, ttl)| name.is_empty() || ttl.is_zero())
+        if let Some(barrier) = &self.barrier
+            && (barrier.name.is_empty() || barrier.ttl.is_zero())
         {
             return Err(Error::invalid_argument(
                 "the barrier of a change feed needs a name, and a time to live above zero",
             ));
         }
-        let (folder, disk) = self.spill.unzip();
-        if disk == Some(0) || folder.as_ref().is_some_and(|it| it.as_os_str().is_empty()) {
+        if let Some(spill) = &self.spill
+            && (spill.limit == 0 || spill.folder.as_os_str().is_empty())
+        {
             return Err(Error::invalid_argument(
                 "`spill_to` of a change feed needs a folder, and a limit above zero",
             ));
         }
+        Ok(())
+    }
+
+    async fn start(self, call: &Call<'_>) -> Result<ChangeFeed> {
+        self.check_options()?;
+        let handle = &self.client.handle;
+        let services = &self.client.shared.read_services;
+        let pd = &handle.cluster.pd;
         let limits = FeedLimits {
             memory: self.max_bytes.unwrap_or(DEFAULT_MAX_BYTES),
             commit: self.max_bytes.unwrap_or(DEFAULT_COMMIT_BYTES),
-            disk,
+            disk: self.spill.as_ref().map(|spill| spill.limit),
         };
         let mut scope = FeedScope::new(self.range, pd.codec(), pd.cluster_id())?;
-        (scope.old_values, scope.may_split) = (self.old_values, self.may_split);
-        scope.spill_folder = folder.map(Arc::from);
+        scope.old_values = self.old_values;
+        scope.may_split = self.may_split;
+        scope.spill_folder = self.spill.map(|spill| Arc::from(spill.folder));
+
         let feeds = self.client.shared.feeds.clone();
         let lookups = FeedLookups::new(handle, services.clone(), scope.clone(), feeds);
         let (start, leaders) = boxed(lookups.start(call, self.after)).await?;
-        // Last, so that a failed start leaves the barrier of an earlier run as it is.
+        // The barrier is set last, so that a failed start leaves the barrier of an earlier run as
+        // it is.
         let mut barrier = None;
-        if let Some((name, ttl)) = self.barrier {
+        if let Some(BarrierOption { name, ttl }) = self.barrier {
             barrier = Some(boxed(FeedBarrier::set(&self.client, call, name, start, ttl)).await?);
         }
+
         let random = Random::new(call.options().random().draw());
-        let backoff = (call.config().backoff_weight, random);
-        let machine = FeedMachine::new(scope, start, leaders, limits, backoff, call.now());
+        let weight = call.config().backoff_weight;
+        let machine = FeedMachine::new(scope, start, leaders, limits, weight, random, call.now());
         let (task, registration) = AbortHandle::new_pair();
         let feed = ChangeFeed {
             shared: Arc::new(SharedFeed::new(machine)),
@@ -249,6 +276,7 @@ impl WatchRange {
             handle: handle.clone(),
             task: Some(AbortOnDrop(task)),
         };
+
         let work = FeedWork {
             shared: feed.shared.clone(),
             confirmed: feed.confirmed.clone(),
@@ -256,7 +284,7 @@ impl WatchRange {
             lookups,
             barrier,
         };
-        // Also if the driver drops the task before its first poll.
+        // The guard ends the feed even if the driver drops the task before its first poll.
         let shared = feed.shared.clone();
         let stopped = OnDrop(move || shared.end(Error::Closed));
         call.io().spawn("change_feed", async move |io| {
@@ -390,9 +418,10 @@ impl Stream for ChangeFeed {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let confirmed = self.checkpoint.as_u64();
         self.confirmed.store(confirmed, Ordering::Relaxed);
-        let next = match self.handle.cluster.background.is_closed() {
-            true => None,
-            false => ready!(self.shared.poll_batch(cx)),
+        let next = if self.handle.cluster.background.is_closed() {
+            None
+        } else {
+            ready!(self.shared.poll_batch(cx))
         };
         let next = next.filter(|next| !matches!(next, Err(Error::Closed)));
         if let Some(Err(error)) = &next {

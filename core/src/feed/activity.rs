@@ -1,4 +1,5 @@
-//! The recent messages of a stream, for all its feeds. They tell a slow link from a silent store.
+//! The recent messages of a stream, for all its feeds. They distinguish a slow link from a silent
+//! store.
 
 use std::time::Duration;
 
@@ -7,13 +8,14 @@ use tikv_proto::cdcpb::event::{Event, LogType, Row};
 
 use crate::base::{Instant, Timestamp};
 
-/// After this time without rows, no more are on their way. Drivers report a large message sooner.
+/// After this time without rows, no more are in flight. Drivers report a large message sooner.
 const ROWS_GAP: Duration = Duration::from_secs(4);
-/// A stream that has had only errors for this long may lead to another store. Unlike other requests,
-/// a registration gets no `StoreNotMatch` there. The driver decides about a new connection.
+/// A stream that has had only errors for this long may lead to another store. Unlike other
+/// requests, a registration gets no `StoreNotMatch` there. The driver decides about a new
+/// connection.
 const REFUSING_MAX: Duration = Duration::from_secs(5);
 
-/// The times of the last messages. Each begins at the start of the stream.
+/// The times of the last messages. All are initially the start time of the stream.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StreamActivity {
     /// The arrival of the last resolved timestamp.

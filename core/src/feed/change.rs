@@ -35,8 +35,24 @@ pub struct ChangeBatch {
     pub checkpoint: Timestamp,
 }
 
-/// The commit timestamp, the start timestamp and the key of a change.
-pub(super) type ChangeId = (Timestamp, Timestamp, Key);
+/// The identity of a change. The order of the fields is the order of delivery.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ChangeId {
+    pub(super) commit_ts: Timestamp,
+    pub(super) start_ts: Timestamp,
+    pub(super) key: Key,
+}
+
+impl ChangeId {
+    /// The lowest id with this commit timestamp.
+    pub(super) fn first_at(commit_ts: Timestamp) -> Self {
+        ChangeId {
+            commit_ts,
+            start_ts: Timestamp::ZERO,
+            key: Key::EMPTY,
+        }
+    }
+}
 
 /// The content of a change or a prewrite.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,7 +62,7 @@ pub(super) struct RowValues {
 }
 
 impl RowValues {
-    /// The memory that is counted for them and their key.
+    /// The memory that is counted for the values and their key.
     pub(super) fn bytes(&self, key: &Key) -> usize {
         let len = |value: &Option<Value>| value.as_ref().map_or(0, |value| value.len());
         OVERHEAD_BYTES + key.len() + len(&self.value) + len(&self.old_value)

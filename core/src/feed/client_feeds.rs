@@ -54,8 +54,10 @@ struct ExpiringItems<T> {
 
 impl<T: Copy + Ord> RecentItems<T> {
     fn new(ttl: Duration) -> Self {
-        let (all, by_expiry) = Default::default();
-        let items = Mutex::new(ExpiringItems { all, by_expiry });
+        let items = Mutex::new(ExpiringItems {
+            all: BTreeSet::new(),
+            by_expiry: VecDeque::new(),
+        });
         RecentItems { ttl, items }
     }
 
@@ -70,16 +72,18 @@ impl<T: Copy + Ord> RecentItems<T> {
         let mut items = self.items.lock();
         items.expire(now);
         let is_new = items.all.insert(item);
-        items
-            .by_expiry
-            .extend(is_new.then_some((now + self.ttl, item)));
+        if is_new {
+            items.by_expiry.push_back((now + self.ttl, item));
+        }
         is_new
     }
 }
 
 impl<T: Copy + Ord> ExpiringItems<T> {
     fn expire(&mut self, now: Instant) {
-        while let Some(&(_, item)) = self.by_expiry.front().filter(|(at, _)| *at <= now) {
+        while let Some(&(expires_at, item)) = self.by_expiry.front()
+            && expires_at <= now
+        {
             self.by_expiry.pop_front();
             self.all.remove(&item);
         }

@@ -18,6 +18,7 @@ use crate::txn::rollback_records::record_rollback;
 const CONCURRENCY: usize = 16;
 
 impl FeedLookups {
+    /// Resolves the locks of the round's pieces, unless the findings of the last round still apply.
     pub(super) async fn run_lock_round(
         &self,
         call: &mut Call<'_>,
@@ -28,41 +29,50 @@ impl FeedLookups {
         {
             return Ok(known.clone());
         }
+
         // While PD is down, resolved timestamps stand still without a lock, and this fails.
         let at = self.handle.cluster.oracle.timestamp(call).await?;
-        let (least, call) = (round.least, &*call);
+        let least = round.least;
+        let call = &*call;
         let pieces = round.pieces.clone().into_iter();
-        let pieces = pieces.map(|piece| self.resolve_piece(call, piece, at));
-        let mut pieces = unordered(pieces, CONCURRENCY);
-        let (mut oldest, mut holders, mut failure) = (None, BTreeMap::new(), None);
-        while let Some(found) = pieces.next().await {
-            // After a failure, the other pieces go on.
-            failure = found.as_ref().err().cloned().or(failure);
-            let Ok(Some(lock)) = found else {
-                continue;
+        let resolutions = pieces.map(|piece| self.resolve_piece(call, piece, at));
+        let mut results = unordered(resolutions, CONCURRENCY);
+
+        let mut oldest = None;
+        let mut holders = BTreeMap::new();
+        let mut failure = None;
+        while let Some(found) = results.next().await {
+            let lock = match found {
+                Ok(Some(lock)) => lock,
+                Ok(None) => continue,
+                // The other pieces are still resolved.
+                Err(error) => {
+                    failure = Some(error);
+                    continue;
+                }
             };
             oldest = earliest(oldest, Some(lock.clone()));
             if lock.is_open && lock.start_ts <= least {
                 holders.insert(lock.start_ts, lock);
             }
-            // Nothing else would help the feed, and the transaction may be in every region. That is
-            // not certain for an older one: its region stops at the time of its write, not at its
-            // start.
+            // This transaction blocks the feed whatever the other pieces find, and it may have
+            // locks in every region. An older transaction need not block it: the resolved timestamp
+            // stops at the time of its write, not at its start.
             if holders.contains_key(&least) {
                 failure = None;
                 break;
             }
         }
-        let holders = holders.into_values().collect();
-        failure.map_or(
-            Ok(LockFindings {
-                at,
-                least,
-                oldest,
-                holders,
-            }),
-            Err,
-        )
+
+        if let Some(error) = failure {
+            return Err(error);
+        }
+        Ok(LockFindings {
+            at,
+            least,
+            oldest,
+            holders: holders.into_values().collect(),
+        })
     }
 
     /// Checks one lock of each transaction, unless another feed has just done so.
@@ -76,12 +86,10 @@ impl FeedLookups {
             turn.wait(),
         )
         .await;
+
+        let open_transactions = &self.feeds.open_transactions;
         for lock in &known.holders {
-            if self
-                .feeds
-                .open_transactions
-                .contains(lock.start_ts, call.now())
-            {
+            if open_transactions.contains(lock.start_ts, call.now()) {
                 continue;
             }
             let mut scanner = self.scanner(KeyRange::new(lock.key.clone(), Some(lock.key.next())));
@@ -91,14 +99,12 @@ impl FeedLookups {
             if locks.is_empty() || !scanner.resolve(locks, false).await?.is_empty() {
                 return Ok(false);
             }
-            self.feeds
-                .open_transactions
-                .insert(lock.start_ts, call.now());
+            open_transactions.insert(lock.start_ts, call.now());
         }
         Ok(true)
     }
 
-    /// Returns the oldest lock of the piece.
+    /// Resolves the locks of a piece, and returns the oldest one.
     async fn resolve_piece(
         &self,
         call: &Call<'_>,
@@ -109,12 +115,13 @@ impl FeedLookups {
         scanner.started_before = Some(now);
         let mut oldest: Option<BlockingLock> = None;
         while let Some(mut locks) = scanner.next_page().await? {
+            // A lock that the scan finds is not missing.
             for lock in &locks {
-                piece
-                    .suspects
-                    .entry(lock.txn)
-                    .and_modify(|keys| _ = keys.remove(&lock.key));
+                if let Some(keys) = piece.suspects.get_mut(&lock.txn) {
+                    keys.remove(&lock.key);
+                }
             }
+
             // Other locks hold back no resolved timestamp.
             locks.retain(|lock| matches!(lock.op, Op::Put | Op::Del));
             let Some(first) = locks.iter().min_by_key(|lock| lock.txn).cloned() else {
@@ -130,17 +137,20 @@ impl FeedLookups {
             if lock.is_open && lock.start_ts <= piece.resolved {
                 return Ok(earliest(oldest, Some(lock)));
             } else if lock.is_open {
-                // Only older locks can matter now, so the store leaves out the rest of this one's.
+                // Only older locks can matter now, so the scan skips this transaction's other
+                // locks.
                 scanner.started_before = Some(lock.start_ts);
                 piece.suspects.remove(&lock.start_ts);
             }
             oldest = earliest(oldest, Some(lock));
         }
+
         self.record_rollbacks(call, piece.suspects).await?;
         Ok(oldest)
     }
 
-    /// This changes nothing for a key that is still locked, or that is committed by now.
+    /// Records the rollbacks of locks that may be missing. This changes nothing for a key that is
+    /// still locked, or that is committed by now.
     async fn record_rollbacks(
         &self,
         call: &Call<'_>,
@@ -153,7 +163,9 @@ impl FeedLookups {
                 .map(drop)
         });
         let mut records = unordered(records, CONCURRENCY);
-        while records.next().await.transpose()?.is_some() {}
+        while let Some(result) = records.next().await {
+            result?;
+        }
         Ok(())
     }
 

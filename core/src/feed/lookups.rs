@@ -33,12 +33,12 @@ const RAW_SAMPLE: u32 = 16;
 
 /// The access of one feed to its cluster.
 pub(crate) struct FeedLookups {
-    /// With the options of background work, not those of the caller.
+    /// A handle with the options of background work, not those of the caller.
     pub(super) handle: ClientHandle,
     pub(super) services: Arc<ReadServices>,
     pub(super) feeds: Arc<ClientFeeds>,
     pub(super) scope: FeedScope,
-    /// Counts regions, not bytes.
+    /// Limits the concurrent leader lookups. It counts regions, not bytes.
     in_flight: ByteLimit,
 }
 
@@ -62,26 +62,28 @@ impl FeedLookups {
         }
     }
 
-    /// Checks that a feed can start after a timestamp, by default a new one. Returns that, and the
-    /// leaders of the range: all, or as many as it finds in half of the caller's time.
+    /// Checks that a feed can start after a timestamp, by default a new one. Returns the timestamp,
+    /// and the leaders of the range: all, or as many as it finds in half of the caller's time.
     pub(crate) async fn start(
         &self,
         call: &Call<'_>,
         after: Option<Timestamp>,
     ) -> Result<(Timestamp, Vec<RegionLeader>)> {
-        let (cluster, options) = (&self.handle.cluster, &self.handle.call_options);
+        let cluster = &self.handle.cluster;
+        let options = &self.handle.call_options;
         let now = self.check_keyspace(&mut call.step(budget::TSO_MS)).await?;
         let start = after.unwrap_or(now);
         let mut check = call.step(budget::TSO_MS);
         self.services.check_reached(&mut check, start).await?;
         cluster.stores.require(call, Feature::ChangeFeed).await?;
         self.services.check_safe_point(call, start).await?;
+
         let lookup = call.step_with(options, budget::READ_MS);
         let mut leaders = Vec::new();
-        let enough_at = call
+        let stop_at = call
             .deadline()
             .map(|end| call.now() + end.since(call.now()) / 2);
-        self.locate(&lookup, &self.scope.range, enough_at, &mut leaders)
+        self.locate(&lookup, &self.scope.range, stop_at, &mut leaders)
             .await?;
         Ok((start, leaders))
     }
@@ -139,12 +141,13 @@ impl FeedLookups {
                 key,
                 resolved,
             } => {
+                let is_due = self.feeds.splits.insert((store, resolved), call.now());
+                if !is_due {
+                    return Ok(());
+                }
                 // After a failure the feed goes on, and tries again later.
-                if self.feeds.splits.insert((store, resolved), call.now())
-                    && split_and_scatter(cluster, call, &[key], None, None)
-                        .await
-                        .is_ok()
-                {
+                let split = split_and_scatter(cluster, call, &[key], None, None).await;
+                if split.is_ok() {
                     call.io().report(&Event::FeedSplitForLock { region });
                 }
             }
@@ -155,7 +158,8 @@ impl FeedLookups {
     /// Looks up keys concurrently, so that they share their requests to PD. It ends at the first
     /// error, which [`locate`](Self::locate) will report.
     pub(super) async fn load_regions(&self, call: Call<'_>, keys: Vec<Key>) {
-        let (regions, call) = (&self.handle.cluster.regions, &call);
+        let regions = &self.handle.cluster.regions;
+        let call = &call;
         let load =
             |key: Key| async move { regions.locate(&mut call.split(), LookupKey::At(&key)).await };
         let mut loads = unordered(keys.into_iter().map(load), CONCURRENCY);
@@ -163,31 +167,33 @@ impl FeedLookups {
     }
 
     /// Finds the regions of a range, and adds their leaders to `found`, until the first error. From
-    /// `enough_at` on, it stops after the next leader.
+    /// `stop_at` on, it stops after the next leader.
     pub(super) async fn locate(
         &self,
         call: &Call<'_>,
         range: &KeyRange,
-        enough_at: Option<Instant>,
+        stop_at: Option<Instant>,
         found: &mut Vec<RegionLeader>,
     ) -> Result<()> {
-        let (cluster, range) = (&self.handle.cluster, [looked_up(range)]);
+        let cluster = &self.handle.cluster;
+        let range = lookup_range(range);
         // Unlike the lookup of a range, this one is shared by feeds that start together.
         cluster
             .regions
-            .locate(&mut call.split(), LookupKey::At(range[0].start()))
+            .locate(&mut call.split(), LookupKey::At(range.start()))
             .await?;
         let regions = cluster
             .regions
-            .locate_ranges(&mut call.split(), &range)
+            .locate_ranges(&mut call.split(), std::slice::from_ref(&range))
             .await?;
-        let parts = regions.iter().map(|it| it.range().intersect(&range[0]));
+
+        let parts = regions.iter().map(|it| it.range().intersect(&range));
         let parts = Vec::from_iter(parts).into_iter();
-        let leaders = parts.map(|part| self.leaders_of(call.split(), part));
-        let mut leaders = unordered(leaders, CONCURRENCY);
-        while let Some(leaders) = leaders.try_next().await? {
+        let lookups = parts.map(|part| self.leaders_of(call.split(), part));
+        let mut results = unordered(lookups, CONCURRENCY);
+        while let Some(leaders) = results.try_next().await? {
             found.extend(leaders);
-            if enough_at.is_some_and(|at| call.now() >= at) {
+            if stop_at.is_some_and(|at| call.now() >= at) {
                 break;
             }
         }
@@ -209,14 +215,14 @@ impl FeedLookups {
                 Err(error) => Err(error),
             };
             let leader = match found {
-                // Other calls fail at once during a flashback. A feed outlasts it.
+                // Other calls fail at once during a flashback. A feed waits for its end.
                 Err(error @ Error::Region(_)) => {
                     call.back_off(BackoffKind::RegionScheduling, error).await?;
                     continue;
                 }
                 found => found?,
             };
-            // Its store may have joined since the feed began.
+            // The leader's store may have joined since the feed began.
             let stores = &self.handle.cluster.stores;
             stores.require(&call, Feature::ChangeFeed).await?;
             rest = match leader.range.end() {
@@ -232,7 +238,7 @@ impl FeedLookups {
     /// change as they do from other requests, also while PD is down.
     async fn leader_of(&self, call: &mut Call<'_>, key: &Key) -> Result<RegionLeader> {
         let cluster = &self.handle.cluster;
-        // Below every version and lock.
+        // Version 1 is below every commit and every lock.
         let request = |_: &CachedRegion| GetRequest {
             key: key.as_bytes().clone(),
             version: 1,
@@ -248,11 +254,13 @@ impl FeedLookups {
             let store = call
                 .last_store()
                 .and_then(|id| cluster.stores.table.get(id));
-            if let Some((store, endpoint)) = store.and_then(|it| Some((it.id(), it.endpoint()?))) {
+            if let Some(store) = store
+                && let Some(endpoint) = store.endpoint()
+            {
                 return Ok(RegionLeader {
                     region: region.ver_id(),
                     range: region.range().clone(),
-                    store,
+                    store: store.id(),
                     endpoint,
                 });
             }
@@ -315,7 +323,7 @@ fn to_leader() -> SendOptions {
     SendOptions::new(RequestKind::Write)
 }
 
-fn looked_up(range: &KeyRange) -> KeyRange {
+fn lookup_range(range: &KeyRange) -> KeyRange {
     plant!(planted::with_end(range));
     range.clone()
 }

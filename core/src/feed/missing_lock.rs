@@ -6,6 +6,11 @@
 
 use crate::base::Timestamp;
 
+/// The number of rounds without a lock after which the next remedy is due.
+const ROUNDS_BEFORE_REMEDY: u32 = 2;
+/// The same after a search, which needs some rounds to record the rollbacks.
+const ROUNDS_AFTER_SEARCH: u32 = 4;
+
 /// Each remedy registers the piece again, and includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LockRemedy {
@@ -22,12 +27,16 @@ pub(super) enum LockRemedy {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RemedyHistory {
     count: u32,
-    /// The time of the first one. They are over when the piece is resolved up to it.
+    /// The time of the first remedy. The history is reset when the piece is resolved up to it.
     began_at: Timestamp,
-    /// The resolved timestamp at the last one, and the number of remedies that have not raised it.
-    last: (Timestamp, u32),
-    /// The resolved timestamp and the version of the region at the last attempt to split it.
-    split: (Timestamp, u64),
+    /// The resolved timestamp at the last remedy.
+    last_resolved: Timestamp,
+    /// The number of remedies that have not raised `last_resolved`.
+    last_failures: u32,
+    /// The resolved timestamp at the last attempt to split the region.
+    split_resolved: Timestamp,
+    /// The version of the region at that attempt.
+    split_version: u64,
 }
 
 impl RemedyHistory {
@@ -43,25 +52,24 @@ impl RemedyHistory {
 
     /// The commit timestamp that a scan has to search for.
     pub(super) fn searched(&self) -> Option<Timestamp> {
-        (self.count > 1).then_some(self.last.0)
+        (self.count > 1).then_some(self.last_resolved)
     }
 
     /// The number of remedies that have left the piece at this resolved timestamp.
     pub(super) fn failures(&self, resolved: Timestamp) -> u32 {
-        if self.last.0 == resolved {
-            self.last.1
+        if self.last_resolved == resolved {
+            self.last_failures
         } else {
             0
         }
     }
 
-    /// The rounds without a lock after which the next remedy is due. A search needs some of them to
-    /// record the rollbacks.
+    /// The rounds without a lock after which the next remedy is due.
     pub(super) fn rounds_needed(&self, resolved: Timestamp) -> u32 {
         if self.searched() == Some(resolved) {
-            4
+            ROUNDS_AFTER_SEARCH
         } else {
-            2
+            ROUNDS_BEFORE_REMEDY
         }
     }
 
@@ -72,15 +80,21 @@ impl RemedyHistory {
         version: Option<u64>,
         now: Timestamp,
     ) -> LockRemedy {
-        (self.count, self.last) = (self.count + 1, (resolved, self.failures(resolved) + 1));
+        self.count += 1;
+        self.last_failures = self.failures(resolved) + 1;
+        self.last_resolved = resolved;
+
         match (self.count, version) {
             (1, _) => {
                 self.began_at = now;
                 LockRemedy::Register
             }
             // If a split has not helped, no missing lock is the cause.
-            (3.., Some(version)) if self.split.0 != resolved || self.split.1 == version => {
-                self.split = (resolved, version);
+            (3.., Some(version))
+                if self.split_resolved != resolved || self.split_version == version =>
+            {
+                self.split_resolved = resolved;
+                self.split_version = version;
                 LockRemedy::Split
             }
             _ => LockRemedy::Search,

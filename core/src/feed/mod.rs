@@ -3,12 +3,12 @@
 //! A *piece* is the part of the range in one region. A *registration* subscribes to a piece at the
 //! region's leader: the store scans the versions after a timestamp, and then sends each write, and
 //! every second a *resolved timestamp*, below which no commit is still to come. The least one of
-//! all pieces is the feed's checkpoint.
+//! all pieces is the feed's checkpoint. A feed's registrations at one store share a gRPC *stream*.
 //!
-//! A scan is not in commit order, so a backlog can't be streamed. When memory is full, the feed
-//! writes changes to disk. If it has none, or that is full too, it keeps only the changes up to a
-//! *horizon*. Once it has them all, and the application has taken them, it begins a new *pass* with
-//! new registrations.
+//! A scan is not in commit order, so a backlog can't be delivered as it arrives. When memory is
+//! full, the feed writes changes to disk. If it has none, or that is full too, it keeps only the
+//! changes up to a *horizon*. Once it has them all, and the application has taken them, it begins a
+//! new *pass* with new registrations.
 //!
 //! | file | holds |
 //! |---|---|

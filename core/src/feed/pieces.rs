@@ -76,14 +76,14 @@ impl<S> Pieces<S> {
             .take_while(reaches)
     }
 
-    /// Raises the resolved timestamp of a piece. A store's can be below the one that it was
-    /// registered with.
+    /// Raises the resolved timestamp of a piece. A store can send one below the timestamp from
+    /// which the piece was registered.
     pub(super) fn raise(&mut self, start: &Key, resolved: Timestamp) {
         if let Some(piece) = self.by_start.get_mut(start) {
             let before = piece.resolved;
             piece.resolved = raised(before, resolved);
             *self.counts.entry(piece.resolved).or_default() += 1;
-            self.uncount(before);
+            self.decrement_count(before);
         }
     }
 
@@ -96,7 +96,7 @@ impl<S> Pieces<S> {
             let Some(old) = self.by_start.remove(&start) else {
                 continue;
             };
-            self.uncount(old.resolved);
+            self.decrement_count(old.resolved);
             let before = KeyRange::new(Key::EMPTY, Some(range.start().clone()));
             let after = range.end().map(|end| KeyRange::new(end.clone(), None));
             for outside in [before].into_iter().chain(after) {
@@ -106,7 +106,9 @@ impl<S> Pieces<S> {
                     self.insert(old.range.intersect(&outside), old.resolved, state);
                 }
             }
-            least = least.filter(|it| it.resolved < old.resolved).or(Some(old));
+            if least.as_ref().is_none_or(|it| old.resolved <= it.resolved) {
+                least = Some(old);
+            }
         }
         if let Some(least) = least {
             self.insert(range.clone(), least.resolved, least.state);
@@ -126,10 +128,12 @@ impl<S> Pieces<S> {
         }
     }
 
-    fn uncount(&mut self, resolved: Timestamp) {
+    fn decrement_count(&mut self, resolved: Timestamp) {
         match self.counts.get_mut(&resolved) {
             Some(count @ 2..) => *count -= 1,
-            _ => drop(self.counts.remove(&resolved)),
+            _ => {
+                self.counts.remove(&resolved);
+            }
         }
     }
 }

@@ -2,14 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use super::change::ChangeId;
 use crate::base::planted_bug::{Bug, planted};
-use crate::base::{Key, KeyRange, Timestamp};
+use crate::base::{Key, KeyRange};
 
-type Id = (Timestamp, Timestamp, Key);
-
-pub(super) fn second_copy<V>(id: &Id, held: &BTreeMap<Id, V>) -> Option<Id> {
+pub(super) fn second_copy<V>(id: &ChangeId, held: &BTreeMap<ChangeId, V>) -> Option<ChangeId> {
     let is_repeated = planted(Bug::FeedKeepsDuplicates) && held.contains_key(id);
-    is_repeated.then(|| (id.0, id.1.next(), id.2.clone()))
+    is_repeated.then(|| ChangeId {
+        start_ts: id.start_ts.next(),
+        ..id.clone()
+    })
 }
 
 /// Changes the entries, and lets the function go on.

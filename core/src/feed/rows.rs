@@ -1,8 +1,9 @@
 //! Turns the rows of one registration into changes. The table test is the specification.
 //!
 //! A commit row has no value above 255 bytes and no old value, so prewrites are kept until their
-//! commit. During the scan, live rows are mixed into the scan's, and can't be told from them. A
-//! value is never guessed: if it is not known, the horizon falls, and the next pass scans it.
+//! commit. During the scan, live rows are mixed into the scan's, and can't be distinguished from
+//! them. A value is never guessed: if it is not known, the horizon falls, and the next pass scans
+//! it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +12,7 @@ use bytes::Bytes;
 use tikv_proto::cdcpb::event::row::OpType;
 use tikv_proto::cdcpb::event::{LogType, Row};
 
-use super::change::RowValues;
+use super::change::{ChangeId, RowValues};
 use super::changes::HeldChanges;
 use super::planted;
 use super::scope::FeedScope;
@@ -38,29 +39,54 @@ pub(super) enum ScanPhase {
 #[derive(Debug)]
 pub(super) struct RowMatcher {
     range: KeyRange,
-    /// The changes up to it are held or taken already.
+    /// The timestamp up to which the changes are held or taken already.
     pub(super) from: Timestamp,
     pub(super) phase: ScanPhase,
     /// The highest resolved timestamp after the scan; zero before the first.
     pub(super) resolved: Timestamp,
-    /// By start timestamp and key.
-    entries: BTreeMap<(Timestamp, Key), LockEntry>,
+    entries: BTreeMap<LockId, LockEntry>,
     /// Whether entries were dropped. A later prewrite of the scan could then be older than a
     /// dropped one.
     has_dropped: bool,
-    /// The start timestamp of a missing lock, and the keys that were committed at it.
-    search: Option<(Timestamp, BTreeSet<Key>)>,
+    search: Option<KeySearch>,
+}
+
+/// The search for the key of a missing lock.
+#[derive(Debug)]
+struct KeySearch {
+    /// The start timestamp of the lock.
+    start_ts: Timestamp,
+    /// The keys that were committed at that timestamp.
+    keys: BTreeSet<Key>,
+}
+
+/// The identity of a lock, ordered by transaction first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct LockId {
+    start_ts: Timestamp,
+    key: Key,
+}
+
+impl LockId {
+    fn committed_at(self, commit_ts: Timestamp) -> ChangeId {
+        ChangeId {
+            commit_ts,
+            start_ts: self.start_ts,
+            key: self.key,
+        }
+    }
 }
 
 /// The rows of one lock.
 #[derive(Debug, Default)]
 struct LockEntry {
     prewrite: PrewriteState,
-    /// It waits for the end of the scan, which may still bring the prewrite.
+    /// The commit or rollback. It is applied after the scan, which may still bring the prewrite.
     end: Option<LockEnd>,
 }
 
-/// The greater one counts: a rollback record can follow the commit of the same lock.
+/// The end of a lock. Of two, the greater one applies: a rollback record can follow the commit of
+/// the same lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum LockEnd {
     Rollback,
@@ -94,11 +120,15 @@ impl RowMatcher {
             resolved: Timestamp::ZERO,
             entries: BTreeMap::new(),
             has_dropped: false,
-            search: searched.map(|ts| (ts, BTreeSet::new())),
+            search: searched.map(|start_ts| KeySearch {
+                start_ts,
+                keys: BTreeSet::new(),
+            }),
         }
     }
 
-    /// Applies a row. Fails if it breaks the store's promise, or has no operation.
+    /// Applies a row. Fails if it is a commit at or below the resolved timestamp, or has no
+    /// operation.
     pub(super) fn on_row(
         &mut self,
         row: &Row,
@@ -109,18 +139,26 @@ impl RowMatcher {
             self.on_initialized(held);
             return Ok(());
         }
-        // Also outside the range: a store ignores bounds without an end.
-        if let Some((searched, found)) = &mut self.search
-            && row.commit_ts == searched.as_u64()
-            && found.len() < SEARCHED_MAX
-        {
-            found.extend(scope.own_key(&row.key).map(|it| Key::from(it.to_vec())));
-        }
-        let Some(key) = scope.own_key(&row.key).filter(|it| self.range.contains(it)) else {
+        let Some(key) = scope.own_key(&row.key) else {
             return Ok(());
         };
+
+        // The missing lock may be outside the range: a store ignores bounds without an end.
+        if let Some(search) = &mut self.search
+            && row.commit_ts == search.start_ts.as_u64()
+            && search.keys.len() < SEARCHED_MAX
+        {
+            search.keys.insert(Key::from(key.to_vec()));
+        }
+        if !self.range.contains(key) {
+            return Ok(());
+        }
+
         // A slice would keep the whole message in memory.
-        let lock = (row.start_ts.into(), Bytes::copy_from_slice(key).into());
+        let lock = LockId {
+            start_ts: row.start_ts.into(),
+            key: Bytes::copy_from_slice(key).into(),
+        };
         let commit_ts = Timestamp::from(row.commit_ts);
         match row.r#type() {
             LogType::Unknown | LogType::Initialized => {}
@@ -133,7 +171,7 @@ impl RowMatcher {
             LogType::Committed => {
                 self.check_order(commit_ts)?;
                 if self.is_wanted(commit_ts, held) {
-                    held.hold((commit_ts, lock.0, lock.1), values_of(row, scope)?);
+                    held.hold(lock.committed_at(commit_ts), values_of(row, scope)?);
                 }
             }
         }
@@ -142,12 +180,16 @@ impl RowMatcher {
 
     /// The locks that the store may be tracking: the keys of each transaction.
     pub(super) fn suspects(&self) -> BTreeMap<Timestamp, BTreeSet<Key>> {
-        let search = self.search.iter().filter(|(ts, _)| *ts == self.resolved);
-        let found = search.flat_map(|(ts, keys)| keys.iter().map(|key| (*ts, key.clone())));
-        let locks = self.entries.keys().take(SUSPECTS_MAX).cloned().chain(found);
         let mut suspects = BTreeMap::<_, BTreeSet<_>>::new();
-        for (start_ts, key) in locks {
-            suspects.entry(start_ts).or_default().insert(key);
+        for lock in self.entries.keys().take(SUSPECTS_MAX).cloned() {
+            suspects.entry(lock.start_ts).or_default().insert(lock.key);
+        }
+        if let Some(search) = &self.search
+            && search.start_ts == self.resolved
+        {
+            for key in search.keys.iter().cloned() {
+                suspects.entry(search.start_ts).or_default().insert(key);
+            }
         }
         suspects
     }
@@ -172,17 +214,18 @@ impl RowMatcher {
     }
 
     fn check_order(&self, commit_ts: Timestamp) -> Result<()> {
-        match self.from < commit_ts && commit_ts <= self.resolved {
-            false => Ok(()),
-            true => Err(Error::protocol(format!(
+        if self.from < commit_ts && commit_ts <= self.resolved {
+            Err(Error::protocol(format!(
                 "a commit at {commit_ts} came after the resolved timestamp {}; a writer uses commit \
                  timestamps that are not from this cluster's PD",
                 self.resolved
-            ))),
+            )))
+        } else {
+            Ok(())
         }
     }
 
-    fn on_prewrite(&mut self, lock: (Timestamp, Key), new: RowValues, held: &mut HeldChanges) {
+    fn on_prewrite(&mut self, lock: LockId, new: RowValues, held: &mut HeldChanges) {
         let mut entry = self.remove(&lock, held);
         entry.prewrite = self.merge(entry.prewrite, new);
         self.insert(lock, entry, held);
@@ -197,13 +240,14 @@ impl RowMatcher {
             PrewriteState::Known(old) => old.value == new.value,
             PrewriteState::InDoubt => false,
         };
-        match is_latest {
-            true => PrewriteState::Known(new),
-            false => PrewriteState::InDoubt,
+        if is_latest {
+            PrewriteState::Known(new)
+        } else {
+            PrewriteState::InDoubt
         }
     }
 
-    fn on_end(&mut self, lock: (Timestamp, Key), end: LockEnd, held: &mut HeldChanges) {
+    fn on_end(&mut self, lock: LockId, end: LockEnd, held: &mut HeldChanges) {
         let mut entry = self.remove(&lock, held);
         entry.end = entry.end.max(Some(end));
         match self.phase {
@@ -219,55 +263,54 @@ impl RowMatcher {
         }
         self.phase = ScanPhase::Checking;
         for (lock, entry) in std::mem::take(&mut self.entries) {
-            match entry.end {
-                None => drop(self.entries.insert(lock, entry)),
-                Some(_) => {
-                    held.prewrite_bytes -= entry.bytes(&lock.1);
-                    self.finish(lock, entry, held);
-                }
+            if entry.end.is_some() {
+                held.prewrite_bytes -= entry.bytes(&lock.key);
+                self.finish(lock, entry, held);
+            } else {
+                self.entries.insert(lock, entry);
             }
         }
     }
 
     /// Holds the change of an entry that is removed, if it has a commit.
-    fn finish(&self, (start_ts, key): (Timestamp, Key), entry: LockEntry, held: &mut HeldChanges) {
+    fn finish(&self, lock: LockId, entry: LockEntry, held: &mut HeldChanges) {
         if let Some(LockEnd::Commit(commit_ts)) = entry.end
             && self.is_wanted(commit_ts, held)
         {
-            match known(entry.prewrite) {
-                Some(values) => held.hold((commit_ts, start_ts, key), values),
+            match known_values(entry.prewrite) {
+                Some(values) => held.hold(lock.committed_at(commit_ts), values),
                 None => held.exclude_from(commit_ts),
             }
         }
     }
 
-    fn insert(&mut self, lock: (Timestamp, Key), entry: LockEntry, held: &mut HeldChanges) {
+    fn insert(&mut self, lock: LockId, entry: LockEntry, held: &mut HeldChanges) {
         if held.is_crowded {
             self.discard(lock, entry.end, held);
-        } else if lock.0 < held.horizon() {
-            held.prewrite_bytes += entry.bytes(&lock.1);
+        } else if lock.start_ts < held.horizon() {
+            held.prewrite_bytes += entry.bytes(&lock.key);
             self.entries.insert(lock, entry);
         }
     }
 
     /// Leaves the commit of a lock to the next pass.
-    fn discard(&mut self, lock: (Timestamp, Key), end: Option<LockEnd>, held: &mut HeldChanges) {
+    fn discard(&mut self, lock: LockId, end: Option<LockEnd>, held: &mut HeldChanges) {
         let prewrite = PrewriteState::Missing;
         self.finish(lock, LockEntry { prewrite, end }, held);
         self.has_dropped = true;
     }
 
-    fn remove(&mut self, lock: &(Timestamp, Key), held: &mut HeldChanges) -> LockEntry {
+    fn remove(&mut self, lock: &LockId, held: &mut HeldChanges) -> LockEntry {
         let entry = self.entries.remove(lock);
-        held.prewrite_bytes -= entry.as_ref().map_or(0, |entry| entry.bytes(&lock.1));
+        held.prewrite_bytes -= entry.as_ref().map_or(0, |entry| entry.bytes(&lock.key));
         entry.unwrap_or_default()
     }
 
     /// Drops the entries of some transactions, to free memory.
     fn drop_transactions(&mut self, dropped: &BTreeSet<Timestamp>, held: &mut HeldChanges) {
         for (lock, entry) in std::mem::take(&mut self.entries) {
-            if dropped.contains(&lock.0) {
-                held.prewrite_bytes -= entry.bytes(&lock.1);
+            if dropped.contains(&lock.start_ts) {
+                held.prewrite_bytes -= entry.bytes(&lock.key);
                 self.discard(lock, entry.end, held);
             } else {
                 self.entries.insert(lock, entry);
@@ -277,7 +320,7 @@ impl RowMatcher {
 
     /// Ends the registration. Its changes stay held; the next scan brings the rest.
     pub(super) fn release(self, held: &mut HeldChanges) {
-        let bytes = self.entries.iter().map(|(lock, it)| it.bytes(&lock.1));
+        let bytes = self.entries.iter().map(|(lock, it)| it.bytes(&lock.key));
         held.prewrite_bytes -= bytes.sum::<usize>();
     }
 }
@@ -285,12 +328,14 @@ impl RowMatcher {
 /// Drops the excess of prewrites, the largest transaction first.
 pub(super) fn drop_prewrites(mut matchers: Vec<&mut RowMatcher>, held: &mut HeldChanges) {
     let mut sizes = BTreeMap::<Timestamp, usize>::new();
-    for ((start_ts, key), entry) in matchers.iter().flat_map(|it| &it.entries) {
-        *sizes.entry(*start_ts).or_default() += entry.bytes(key);
+    for (lock, entry) in matchers.iter().flat_map(|it| &it.entries) {
+        *sizes.entry(lock.start_ts).or_default() += entry.bytes(&lock.key);
     }
     let mut sizes = Vec::from_iter(sizes);
     sizes.sort_by_key(|(_, bytes)| Reverse(*bytes));
-    let (mut dropped, mut excess) = (BTreeSet::new(), held.prewrite_excess());
+
+    let mut dropped = BTreeSet::new();
+    let mut excess = held.prewrite_excess();
     for (start_ts, bytes) in sizes {
         if excess > 0 {
             dropped.insert(start_ts);
@@ -302,7 +347,7 @@ pub(super) fn drop_prewrites(mut matchers: Vec<&mut RowMatcher>, held: &mut Held
     }
 }
 
-fn known(prewrite: PrewriteState) -> Option<RowValues> {
+fn known_values(prewrite: PrewriteState) -> Option<RowValues> {
     plant!(FeedGuessesValue => Some(match prewrite {
         PrewriteState::Known(values) => values,
         _ => RowValues::default(),

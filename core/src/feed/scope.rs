@@ -75,15 +75,17 @@ impl FeedScope {
 
     /// The part of the range in a region. Without one, a registration would crash the store.
     pub(super) fn piece_in(&self, leader: &RegionLeader) -> Option<KeyRange> {
-        Some(self.range.intersect(&leader.range)).filter(|piece| !piece.is_empty())
+        let piece = self.range.intersect(&leader.range);
+        (!piece.is_empty()).then_some(piece)
     }
 
     /// The keys whose locks hold back a region's resolved timestamp. A store ignores bounds without
     /// an end.
     pub(super) fn locks_in(&self, leader: &RegionLeader) -> KeyRange {
-        match self.codec.encode_end(self.range.end()).is_empty() {
-            true => leader.range.clone(),
-            false => self.range.intersect(&leader.range),
+        if self.codec.encode_end(self.range.end()).is_empty() {
+            leader.range.clone()
+        } else {
+            self.range.intersect(&leader.range)
         }
     }
 
@@ -102,9 +104,10 @@ impl FeedScope {
         request_id: u64,
         from: Timestamp,
     ) -> ChangeDataRequest {
-        let extra_op = match self.old_values {
-            true => ExtraOp::ReadOldValue,
-            false => ExtraOp::Noop,
+        let extra_op = if self.old_values {
+            ExtraOp::ReadOldValue
+        } else {
+            ExtraOp::Noop
         };
         ChangeDataRequest {
             region_epoch: Some(region.epoch()),
@@ -173,7 +176,7 @@ mod tests {
 
     #[test]
     fn a_registration_has_the_encoded_bounds_of_the_feed() {
-        for (start, end, keyspace, expected) in [
+        for (start, end, keyspace, (start_key, end_key)) in [
             ("a", "b", None, (&b"a"[..], Some(&b"b"[..]))),
             ("", "b", None, (b"", Some(b"b"))),
             ("s", "", None, (b"s", None)),
@@ -181,14 +184,14 @@ mod tests {
         ] {
             let scope = scope(range(start, end), keyspace).unwrap();
             let request = scope.register(RegionVerId::default(), 1, Timestamp::ZERO);
-            assert_eq!(request.start_key, codec::encode(expected.0));
-            let end = expected.1.map(codec::encode).unwrap_or_default();
+            assert_eq!(request.start_key, codec::encode(start_key));
+            let end = end_key.map(codec::encode).unwrap_or_default();
             assert_eq!(request.end_key, end);
         }
     }
 
     #[test]
-    fn a_region_beside_the_range_has_no_piece() {
+    fn a_region_outside_the_range_has_no_piece() {
         let region = |start, end| RegionLeader {
             region: RegionVerId::default(),
             range: range(start, end),

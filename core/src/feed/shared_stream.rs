@@ -1,8 +1,8 @@
 //! One stream to a store for all feeds of a client.
 //!
-//! Each feed has a [`Subscription`], which it uses like a stream of its own. Its number is the upper
-//! half of its request ids. A task reads the stream, and passes each message to its feed. It stops
-//! while too much is unread, so a feed that may stop reading must have a dedicated stream.
+//! Each feed has a [`Subscription`], which it uses like a stream of its own. Its number is the
+//! upper half of its request ids. A task reads the stream, and passes each message to its feed. It
+//! stops while too much is unread, so a feed that may stop reading must have a dedicated stream.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
@@ -31,7 +31,8 @@ const UNREAD_BYTES_MAX: usize = 1 << 20;
 const OVERHEAD_BYTES: usize = 256;
 /// A stream that has been silent for this time may be dead, and gets no more feeds.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// The age of its messages from which a stream is behind. With API v2, they are up to 4 s old anyway.
+/// The age of its messages from which a stream is behind. With API v2, they are up to 4 s old
+/// anyway.
 const BEHIND_MS: u64 = 5_000;
 /// The messages after which the reading task lets other tasks run.
 const MESSAGES_PER_POLL: usize = 64;
@@ -47,12 +48,12 @@ struct SharedStream {
 }
 
 struct Subscribers {
-    /// By the number of the subscription. The stream ends with the last one.
+    /// The inboxes, by subscription number. The stream ends when the last one is removed.
     inboxes: BTreeMap<u32, Inbox>,
-    /// `None` if no feed may join.
+    /// The number of the next subscription; `None` if no feed may join.
     next_number: Option<u32>,
     unread_bytes: usize,
-    /// The keys and values of all messages so far.
+    /// The size of the keys and values of all messages so far.
     carried_bytes: u64,
     reader: Option<Waker>,
     activity: StreamActivity,
@@ -61,11 +62,16 @@ struct Subscribers {
 
 #[derive(Default)]
 struct Inbox {
-    /// Each with its size.
-    messages: VecDeque<(ChangeDataEvent, usize)>,
+    messages: VecDeque<UnreadMessage>,
     waker: Option<Waker>,
     carried_bytes: u64,
     crowding: Crowding,
+}
+
+struct UnreadMessage {
+    message: ChangeDataEvent,
+    /// The memory that counts against [`UNREAD_BYTES_MAX`].
+    bytes: usize,
 }
 
 /// One feed's part of a stream. Dropping it ends its registrations.
@@ -77,19 +83,24 @@ pub(super) struct Subscription<'a> {
 }
 
 impl SharedStreams {
-    /// Sends a feed's first request to a store, on a stream that is open if that is possible.
+    /// Sends a feed's first request to a store, on an open stream if possible, or else on a new
+    /// one.
     pub(super) fn subscribe<'a>(
         &self,
         io: &Io<'_>,
         scope: &'a FeedScope,
-        (to, first): (Arc<Endpoint>, ChangeDataRequest),
+        to: Arc<Endpoint>,
+        first: ChangeDataRequest,
         is_dedicated: bool,
         timeout: Duration,
     ) -> Subscription<'a> {
-        let (now, mut streams) = (io.now(), self.0.lock());
-        let registrations = BTreeSet::from([(first.region_id, first.request_id)]);
+        let now = io.now();
+        let mut streams = self.0.lock();
+        let registrations =
+            BTreeSet::from([RegistrationId::new(first.region_id, first.request_id)]);
         let open = streams.get(&to.store_id()).and_then(Weak::upgrade);
-        if let Some(stream) = open.filter(|it| !is_dedicated && it.to.address() == to.address())
+        if let Some(stream) = open.filter(|it| it.to.address() == to.address())
+            && !is_dedicated
             && let Some(number) = stream.join(now)
         {
             drop(streams);
@@ -102,16 +113,9 @@ impl SharedStreams {
             joined.send(first);
             return joined;
         }
+
         let (requests, more) = RequestStream::new();
-        let state = Mutex::new(Subscribers {
-            inboxes: BTreeMap::from([(0, Inbox::default())]),
-            next_number: Some(1),
-            unread_bytes: 0,
-            carried_bytes: 0,
-            reader: None,
-            activity: StreamActivity::new(now),
-            end: None,
-        });
+        let state = Mutex::new(Subscribers::new(now));
         let stream = Arc::new(SharedStream {
             to,
             requests,
@@ -132,15 +136,17 @@ impl SharedStreams {
 }
 
 impl SharedStream {
-    /// The number of a new subscription, if the stream takes one.
+    /// Adds a subscription and returns its number, unless the stream accepts no more feeds.
     fn join(&self, now: Instant) -> Option<u32> {
         let mut state = self.state.lock();
         let is_usable = state.end.is_none()
             && state.activity.silence(now) < SILENCE_MAX
             && !state.activity.keeps_refusing();
-        let number = state
-            .next_number
-            .filter(|_| is_usable && !state.inboxes.is_empty())?;
+        if !is_usable || state.inboxes.is_empty() {
+            return None;
+        }
+
+        let number = state.next_number?;
         state.next_number = number.checked_add(1);
         state.inboxes.insert(number, Inbox::default());
         Some(number)
@@ -154,10 +160,15 @@ impl SharedStream {
         more: RequestStream,
         deadline: Instant,
     ) {
-        let (stream, stopped) = (self.clone(), self.clone());
-        let stopped = OnDrop(move || stopped.end(stopped.broken("its task has stopped")));
+        // The guard is created outside the task, which the driver may drop before its first poll.
+        let end_on_drop = OnDrop({
+            let stream = self.clone();
+            move || stream.end(stream.broken("its task has stopped"))
+        });
+        let stream = self.clone();
         io.spawn("change_feed_call", async move |io| {
-            let (_stopped, command) = (stopped, Command::ChangeData(first));
+            let _end_on_drop = end_on_drop;
+            let command = Command::ChangeData(first);
             let opened = async {
                 let rpc = Rpc::new(&stream.to, &command, deadline);
                 match io.perform(Action::Duplex { rpc, more: &more }).await {
@@ -181,11 +192,15 @@ impl SharedStream {
     ) -> Poll<Result<(), TransportError>> {
         let _replaced = self.state.lock().reader.replace(cx.waker().clone());
         for _ in 0..MESSAGES_PER_POLL {
-            match &*self.state.lock() {
-                state if state.inboxes.is_empty() => return Poll::Ready(Ok(())),
-                state if state.unread_bytes >= UNREAD_BYTES_MAX => return Poll::Pending,
-                _ => {}
+            let state = self.state.lock();
+            if state.inboxes.is_empty() {
+                return Poll::Ready(Ok(()));
             }
+            if state.unread_bytes >= UNREAD_BYTES_MAX {
+                return Poll::Pending;
+            }
+            drop(state);
+
             let next = ready!(responses.as_mut().poll_next(cx));
             match next.ok_or_else(|| self.broken("the store ended the change feed"))?? {
                 Response::ChangeData(message) => self.distribute(message, io.now()),
@@ -201,7 +216,8 @@ impl SharedStream {
     }
 
     fn distribute(&self, message: ChangeDataEvent, now: Instant) {
-        let (mut guard, mut wakers) = (self.state.lock(), Vec::new());
+        let mut guard = self.state.lock();
+        let mut wakers = Vec::new();
         let state = &mut *guard;
         state.activity.on_message(&message, now);
         for (number, part) in by_subscription(message) {
@@ -212,7 +228,10 @@ impl SharedStream {
                 let bytes = carried + (1 + rows_of(&part).count()) * OVERHEAD_BYTES;
                 inbox.carried_bytes += carried as u64;
                 state.unread_bytes += bytes;
-                inbox.messages.push_back((part, bytes));
+                inbox.messages.push_back(UnreadMessage {
+                    message: part,
+                    bytes,
+                });
                 wakers.extend(inbox.waker.take());
             }
         }
@@ -220,7 +239,7 @@ impl SharedStream {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// The first error is kept.
+    /// Ends the stream for all its feeds. The first error is kept.
     fn end(&self, error: TransportError) {
         let mut state = self.state.lock();
         state.end.get_or_insert(error);
@@ -230,28 +249,45 @@ impl SharedStream {
     }
 
     fn broken(&self, message: &str) -> TransportError {
-        let (address, message) = (self.to.address().clone(), message.into());
         TransportError::Broken {
-            address,
-            message,
+            address: self.to.address().clone(),
+            message: message.into(),
             sent: true,
         }
     }
 }
 
 impl Subscribers {
-    /// Counts messages as read. Returns the waker of the stream's task if that has to go on.
+    /// The state of a new stream, whose first subscription has the number 0.
+    fn new(now: Instant) -> Self {
+        Subscribers {
+            inboxes: BTreeMap::from([(0, Inbox::default())]),
+            next_number: Some(1),
+            unread_bytes: 0,
+            carried_bytes: 0,
+            reader: None,
+            activity: StreamActivity::new(now),
+            end: None,
+        }
+    }
+
+    /// Counts messages as read. Returns the waker of the stream's task if the task must resume or
+    /// end.
     fn release(&mut self, bytes: usize) -> Option<Waker> {
         let was_full = self.unread_bytes >= UNREAD_BYTES_MAX;
         self.unread_bytes -= bytes;
-        let must_wake = was_full && self.unread_bytes < UNREAD_BYTES_MAX || self.inboxes.is_empty();
-        self.reader.take_if(|_| must_wake)
+        let can_resume = was_full && self.unread_bytes < UNREAD_BYTES_MAX;
+        if can_resume || self.inboxes.is_empty() {
+            self.reader.take()
+        } else {
+            None
+        }
     }
 }
 
 impl Subscription<'_> {
     pub(super) fn send(&mut self, mut request: ChangeDataRequest) {
-        let id = (request.region_id, request.request_id);
+        let id = RegistrationId::new(request.region_id, request.request_id);
         match request.request {
             Some(Request::Deregister(_)) => self.registrations.remove(&id),
             Some(Request::Register(_)) | None => self.registrations.insert(id),
@@ -267,20 +303,24 @@ impl Subscription<'_> {
     ) -> Poll<Result<ChangeDataEvent, TransportError>> {
         let mut state = self.stream.state.lock();
         let inbox = state.inboxes.entry(self.number).or_default();
-        let Some((message, bytes)) = inbox.messages.pop_front() else {
+        let Some(UnreadMessage { message, bytes }) = inbox.messages.pop_front() else {
             inbox.waker = Some(cx.waker().clone());
-            return state
-                .end
-                .clone()
-                .map_or(Poll::Pending, |end| Poll::Ready(Err(end)));
+            return match &state.end {
+                Some(error) => Poll::Ready(Err(error.clone())),
+                None => Poll::Pending,
+            };
         };
         let reader = state.release(bytes);
         drop(state);
-        reader.into_iter().for_each(Waker::wake);
+        if let Some(waker) = reader {
+            waker.wake();
+        }
+
+        // An error ends a registration, which then needs no deregistration.
         for event in &message.events {
             if let Some(Event::Error(_)) = event.event {
                 self.registrations
-                    .remove(&(event.region_id, event.request_id));
+                    .remove(&RegistrationId::new(event.region_id, event.request_id));
             }
         }
         Poll::Ready(Ok(message))
@@ -294,14 +334,17 @@ impl Subscription<'_> {
     pub(super) fn on_tick(&self, present: Timestamp, now: Instant) -> bool {
         let state = &mut *self.stream.state.lock();
         let recent = Timestamp::new(present.physical_ms().saturating_sub(BEHIND_MS), 0);
-        let (is_behind, feeds) = (!state.activity.has_passed(recent, now), state.inboxes.len());
+        let is_behind = !state.activity.has_passed(recent, now);
+        let feeds = state.inboxes.len();
         let inbox = state.inboxes.entry(self.number).or_default();
         let bytes = CarriedBytes {
             own: inbox.carried_bytes,
             all: state.carried_bytes,
         };
         let is_delayed = inbox.crowding.on_tick(is_behind, bytes, feeds);
-        state.next_number.take_if(|_| is_delayed);
+        if is_delayed {
+            state.next_number = None;
+        }
         is_delayed
     }
 
@@ -309,7 +352,9 @@ impl Subscription<'_> {
     pub(super) fn make_dedicated(&self) -> bool {
         let mut state = self.stream.state.lock();
         let is_alone = state.inboxes.len() == 1;
-        state.next_number.take_if(|_| is_alone);
+        if is_alone {
+            state.next_number = None;
+        }
         is_alone
     }
 }
@@ -318,12 +363,17 @@ impl Drop for Subscription<'_> {
     fn drop(&mut self) {
         let mut state = self.stream.state.lock();
         let inbox = state.inboxes.remove(&self.number).unwrap_or_default();
-        let reader = state.release(inbox.messages.iter().map(|(_, bytes)| bytes).sum());
+        let reader = state.release(inbox.messages.iter().map(|unread| unread.bytes).sum());
         let stays_open = state.end.is_none() && !state.inboxes.is_empty();
         drop(state);
-        reader.into_iter().for_each(Waker::wake);
-        while stays_open && let Some((region, request_id)) = self.registrations.pop_first() {
-            self.send(self.scope.deregister(region, request_id));
+        if let Some(waker) = reader {
+            waker.wake();
+        }
+
+        if stays_open {
+            while let Some(id) = self.registrations.pop_first() {
+                self.send(self.scope.deregister(id.region_id, id.request_id));
+            }
         }
     }
 }

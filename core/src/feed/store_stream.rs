@@ -11,13 +11,27 @@ use crate::driver::Endpoint;
 /// The most registrations that have not finished their scan. A store runs six scans at a time, for
 /// all its subscribers.
 const SCANS_MAX: usize = 8;
-/// The same for a feed with a disk, whose scans can wait for that. It leaves room for others.
+/// The same for a feed with a disk, whose scans can wait for the disk. It leaves room for other
+/// subscribers.
 const SCANS_MAX_WITH_DISK: usize = 3;
 /// The request ids from this one on are each used once. All fit 32 bits.
 const UNIQUE_IDS: u64 = 1 << 31;
 
-/// The region id and the request id of a registration.
-pub(super) type RegistrationId = (u64, u64);
+/// The identity of a registration among those of one feed on a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct RegistrationId {
+    pub(super) region_id: u64,
+    pub(super) request_id: u64,
+}
+
+impl RegistrationId {
+    pub(super) fn new(region_id: u64, request_id: u64) -> Self {
+        RegistrationId {
+            region_id,
+            request_id,
+        }
+    }
+}
 
 /// The pieces whose leader is one store, by their start keys.
 #[derive(Debug)]
@@ -25,13 +39,13 @@ pub(super) struct StoreStream {
     pub(super) endpoint: Arc<Endpoint>,
     queued: BTreeSet<Key>,
     registered: BTreeMap<RegistrationId, Key>,
-    /// Each with the time of its registration.
+    /// The start time of each registration that has not finished its scan.
     scanning: BTreeMap<RegistrationId, Instant>,
     /// The number of registrations of each region so far, which is its last request id. A store
     /// batches resolved timestamps by request id, so most regions should have the same.
     counts: BTreeMap<u64, u64>,
     unique_count: u64,
-    /// As of the last tick.
+    /// The stream's activity as of the last tick.
     pub(super) activity: StreamActivity,
     /// Whether any resolved timestamp has arrived between the last two ticks.
     pub(super) is_resolving: bool,
@@ -65,8 +79,10 @@ impl StoreStream {
         } else {
             SCANS_MAX
         };
-        let has_room = self.scanning.len() < scans_max;
-        has_room.then(|| self.queued.pop_first()).flatten()
+        if self.scanning.len() >= scans_max {
+            return None;
+        }
+        self.queued.pop_first()
     }
 
     /// Records a registration, and returns its request id. With a unique one, its resolved
@@ -78,17 +94,20 @@ impl StoreStream {
         is_unique: bool,
         now: Instant,
     ) -> u64 {
-        let (count, first) = match is_unique {
-            true => (&mut self.unique_count, UNIQUE_IDS),
-            false => (self.counts.entry(region).or_default(), 0),
+        let (count, first) = if is_unique {
+            (&mut self.unique_count, UNIQUE_IDS)
+        } else {
+            (self.counts.entry(region).or_default(), 0)
         };
         *count += 1;
         let request_id = first + *count % UNIQUE_IDS;
+        let id = RegistrationId::new(region, request_id);
+
         if self.scanning.is_empty() {
             self.last_scan_row_at = now;
         }
-        self.scanning.insert((region, request_id), now);
-        self.registered.insert((region, request_id), start);
+        self.scanning.insert(id, now);
+        self.registered.insert(id, start);
         request_id
     }
 
@@ -123,9 +142,10 @@ impl StoreStream {
     /// The time for which scans have been waiting for a row, or for the scan of another feed to
     /// end.
     pub(super) fn scan_silence(&self, now: Instant) -> Duration {
-        match self.scanning.is_empty() {
-            true => Duration::ZERO,
-            false => now.since(self.last_scan_row_at.max(self.activity.scanned_at)),
+        if self.scanning.is_empty() {
+            Duration::ZERO
+        } else {
+            now.since(self.last_scan_row_at.max(self.activity.scanned_at))
         }
     }
 }

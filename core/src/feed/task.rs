@@ -1,8 +1,8 @@
 //! The background task of a feed: performs the machine's steps, and passes it their results.
 //!
-//! It never waits for the application or for a request before it reads the streams again. Unread rows
-//! would delay the other feeds of a stream, and fill a quota that all subscribers of a store share.
-//! It waits only for its disk, and has dedicated streams for that.
+//! It never waits for the application or for a request before it reads the streams again. Unread
+//! rows would delay the other feeds of a stream, and fill a quota that all subscribers of a store
+//! share. It waits only for its disk, and has dedicated streams for that.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
@@ -36,7 +36,9 @@ const DEDICATED_FEEDS_MAX: usize = 16;
 const MOVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The machine of a feed, which its task and the application share.
-pub(crate) struct SharedFeed(Mutex<FeedAndWakers>);
+pub(crate) struct SharedFeed {
+    state: Mutex<FeedAndWakers>,
+}
 
 struct FeedAndWakers {
     machine: FeedMachine,
@@ -46,16 +48,18 @@ struct FeedAndWakers {
 
 impl SharedFeed {
     pub(crate) fn new(machine: FeedMachine) -> Self {
-        SharedFeed(Mutex::new(FeedAndWakers {
-            machine,
-            application: None,
-            task: None,
-        }))
+        SharedFeed {
+            state: Mutex::new(FeedAndWakers {
+                machine,
+                application: None,
+                task: None,
+            }),
+        }
     }
 
     /// The next batch or error for the application.
     pub(crate) fn poll_batch(&self, cx: &Context<'_>) -> Poll<Option<Result<ChangeBatch>>> {
-        let mut shared = self.0.lock();
+        let mut shared = self.state.lock();
         let polled = shared.machine.poll_batch();
         let replaced = match polled {
             Poll::Pending => shared.application.replace(cx.waker().clone()),
@@ -63,9 +67,14 @@ impl SharedFeed {
         };
         let may_read_disk = polled.is_ready() && shared.machine.disk_use() != DiskUse::Idle;
         let has_work = shared.machine.has_steps() || may_read_disk;
-        let task = shared.task.take_if(|_| has_work);
-        drop((shared, replaced));
-        task.into_iter().for_each(Waker::wake);
+        let task = if has_work { shared.task.take() } else { None };
+
+        // Wakers are dropped and woken outside the lock.
+        drop(shared);
+        drop(replaced);
+        if let Some(waker) = task {
+            waker.wake();
+        }
         polled
     }
 
@@ -74,44 +83,58 @@ impl SharedFeed {
         self.update(|machine| machine.abort(error));
     }
 
+    /// Passes an input to the machine, and wakes the application if there is output for it.
     fn update<T>(&self, input: impl FnOnce(&mut FeedMachine) -> T) -> T {
-        let mut shared = self.0.lock();
+        let mut shared = self.state.lock();
         let result = input(&mut shared.machine);
-        let has_output = shared.machine.has_output();
-        let application = shared.application.take_if(|_| has_output);
+        let application = if shared.machine.has_output() {
+            shared.application.take()
+        } else {
+            None
+        };
         drop(shared);
-        application.into_iter().for_each(Waker::wake);
+        if let Some(waker) = application {
+            waker.wake();
+        }
         result
     }
 
     /// Runs the feed until it has ended.
     pub(crate) async fn run(&self, io: &Io<'_>, lookups: &FeedLookups) {
-        let spill_folder = lookups.scope.spill_folder.as_ref();
+        let dedicated = if lookups.scope.spill_folder.is_some() {
+            lookups.feeds.dedicated.try_increment(DEDICATED_FEEDS_MAX)
+        } else {
+            None
+        };
         let mut task = FeedTask {
             shared: self,
             io,
             lookups,
             streams: BTreeMap::new(),
-            left_crowded_at: Vec::new(),
-            dedicated: spill_folder
-                .and_then(|_| lookups.feeds.dedicated.try_increment(DEDICATED_FEEDS_MAX)),
+            recent_moves: Vec::new(),
+            dedicated,
             jobs: FuturesUnordered::new(),
             next_tick: boxed(async { Ok(()) }),
             file: None,
             disk_job: None,
         };
-        // This reports a wrong folder before a backlog needs it. Thousands of feeds need not try
-        // it.
+        // An empty job creates the file, so a wrong folder is reported before a backlog needs it.
+        // Only the few dedicated feeds do this, since a client can have thousands of feeds.
         if task.dedicated.is_some() {
-            task.start_disk_job(DiskJob(Vec::new()));
+            task.start_disk_job(DiskJob::default());
         }
+
         let _ended = OnDrop(|| io.measure(&Measure::Feed(FeedMeasure::Ended { feed: self.id() })));
         let mut checks = lookups
             .scope
             .has_keyspace()
             .then(|| boxed(task.keep_checking_keyspace()));
         poll_fn(|cx| {
-            checks.take_if(|checks| checks.poll_unpin(cx).is_ready());
+            if let Some(running) = &mut checks
+                && running.poll_unpin(cx).is_ready()
+            {
+                checks = None;
+            }
             task.poll(cx)
         })
         .await;
@@ -127,45 +150,57 @@ struct FeedTask<'a> {
     shared: &'a SharedFeed,
     io: &'a Io<'a>,
     lookups: &'a FeedLookups,
-    /// By store id.
+    /// The feed's subscriptions, by store id.
     streams: BTreeMap<u64, Subscription<'a>>,
-    /// The stores whose streams it has left lately because of other feeds, and the times.
-    left_crowded_at: Vec<(u64, Instant)>,
+    /// The moves within the last [`MOVE_INTERVAL`].
+    recent_moves: Vec<StreamMove>,
     /// Set if all its streams are dedicated.
     dedicated: Option<Counted>,
-    /// Each passes its result to the machine.
+    /// The running jobs. Each passes its result to the machine.
     jobs: FuturesUnordered<BoxFuture<'a, ()>>,
     next_tick: BoxFuture<'a, Result<()>>,
     file: Option<Box<dyn SpillFile>>,
-    /// It owns the file while it runs, and returns it.
+    /// The running disk job, which owns the file and returns it.
     disk_job: Option<BoxFuture<'a, Option<Box<dyn SpillFile>>>>,
+}
+
+/// A feed's move to a new stream, because other feeds delayed it on the old one.
+struct StreamMove {
+    store: u64,
+    at: Instant,
 }
 
 impl<'a> FeedTask<'a> {
     /// Reads one message of each stream, and takes one result of a job.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        // First, so that a batch that the application takes meanwhile wakes the task again.
-        let _replaced = self.shared.0.lock().task.replace(cx.waker().clone());
+        // The waker is stored first, so that a batch that the application takes meanwhile wakes the
+        // task again.
+        let _replaced = self.shared.state.lock().task.replace(cx.waker().clone());
+
         let mut has_worked = false;
         let has_backpressure = self.disk_use() == DiskUse::Backpressure;
         for store in Vec::from_iter(self.streams.keys().copied()) {
-            // Before each read: a step can close a stream, whose messages must not reach the machine.
+            // Before each read: a step can close a stream, whose messages must not reach the
+            // machine.
             has_worked |= self.perform_steps();
             has_worked |= self.leave_if_shared(store);
             if !has_backpressure {
                 has_worked |= self.read(store, cx);
             }
         }
+
         has_worked |= self.poll_tick(cx);
         has_worked |= self.poll_disk(cx);
         has_worked |= self.perform_steps();
         has_worked |= matches!(self.jobs.poll_next_unpin(cx), Poll::Ready(Some(())));
         has_worked |= has_backpressure && self.disk_use() != DiskUse::Backpressure;
-        if self.shared.0.lock().machine.has_ended() {
+
+        if self.shared.state.lock().machine.has_ended() {
             return Poll::Ready(());
         }
-        has_worked |= self.shared.0.lock().machine.has_steps();
-        // Not a loop, so that other tasks run between the messages of a long scan.
+        has_worked |= self.shared.state.lock().machine.has_steps();
+        // The task yields instead of looping, so that other tasks run between the messages of a
+        // long scan.
         if has_worked {
             cx.waker().wake_by_ref();
         }
@@ -173,14 +208,18 @@ impl<'a> FeedTask<'a> {
     }
 
     fn disk_use(&self) -> DiskUse {
-        self.shared.0.lock().machine.disk_use()
+        self.shared.state.lock().machine.disk_use()
     }
 
     /// Leaves a stream with other feeds if this one uses its disk. Returns whether it has.
     fn leave_if_shared(&mut self, store: u64) -> bool {
-        let stream = self.streams.get(&store);
-        let must_leave =
-            self.disk_use() != DiskUse::Idle && stream.is_some_and(|it| !it.make_dedicated());
+        if self.disk_use() == DiskUse::Idle {
+            return false;
+        }
+        let Some(stream) = self.streams.get(&store) else {
+            return false;
+        };
+        let must_leave = !stream.make_dedicated();
         if must_leave {
             self.leave(store);
         }
@@ -188,15 +227,21 @@ impl<'a> FeedTask<'a> {
     }
 
     fn leave_crowded_streams(&mut self, present: Timestamp, now: Instant) {
-        self.left_crowded_at
-            .retain(|(_, at)| now.since(*at) < MOVE_INTERVAL);
-        let may_move = |store: &u64| self.left_crowded_at.iter().all(|it| it.0 != *store);
-        let crowded = self
-            .streams
-            .iter()
-            .filter(|(store, stream)| may_move(store) && stream.on_tick(present, now));
-        for store in Vec::from_iter(crowded.map(|(store, _)| *store)) {
-            self.left_crowded_at.push((store, now));
+        self.recent_moves
+            .retain(|moved| now.since(moved.at) < MOVE_INTERVAL);
+
+        let mut crowded = Vec::new();
+        for (&store, stream) in &self.streams {
+            if self.recent_moves.iter().any(|moved| moved.store == store) {
+                continue;
+            }
+            if stream.on_tick(present, now) {
+                crowded.push(store);
+            }
+        }
+
+        for store in crowded {
+            self.recent_moves.push(StreamMove { store, at: now });
             self.leave(store);
         }
     }
@@ -236,9 +281,11 @@ impl<'a> FeedTask<'a> {
             self.shared.end(closed);
             return true;
         }
-        let (oracle, now) = (&self.lookups.handle.cluster.oracle, self.io.now());
+
+        let oracle = &self.lookups.handle.cluster.oracle;
+        let now = self.io.now();
         let present = Timestamp::new(oracle.age_of(Timestamp::ZERO, now).as_millis() as u64, 0);
-        let (checkpoint, held_bytes, on_disk) = self.shared.update(|machine| {
+        let progress = self.shared.update(|machine| {
             for (store, stream) in &self.streams {
                 machine.on_activity(*store, stream.activity());
             }
@@ -247,13 +294,15 @@ impl<'a> FeedTask<'a> {
         });
         self.perform_steps();
         self.leave_crowded_streams(present, now);
-        let (feed, lag) = (self.shared.id(), oracle.age_of(checkpoint, now));
+
+        let feed = self.shared.id();
+        let lag = oracle.age_of(progress.checkpoint, now);
         self.io.measure(&Measure::Feed(FeedMeasure::Reading {
             feed,
             lag,
-            held_bytes,
+            held_bytes: progress.held_bytes,
         }));
-        if let Some(bytes) = on_disk {
+        if let Some(bytes) = progress.disk_bytes {
             self.io
                 .measure(&Measure::Feed(FeedMeasure::Spilled { feed, bytes }));
         }
@@ -265,7 +314,8 @@ impl<'a> FeedTask<'a> {
         let has_ended = match self.disk_job.as_mut().map(|job| job.poll_unpin(cx)) {
             Some(Poll::Pending) => return false,
             Some(Poll::Ready(file)) => {
-                (self.file, self.disk_job) = (file, None);
+                self.file = file;
+                self.disk_job = None;
                 true
             }
             None => false,
@@ -284,24 +334,27 @@ impl<'a> FeedTask<'a> {
         let Some(folder) = &self.lookups.scope.spill_folder else {
             return;
         };
-        let (shared, io, mut file) = (self.shared, self.io, self.file.take());
+        let shared = self.shared;
+        let io = self.io;
+        let mut file = self.file.take();
         self.disk_job = Some(boxed(async move {
-            let (outcome, now) = (job.run(io, folder, &mut file).await, io.now());
+            let outcome = job.run(io, folder, &mut file).await;
+            let now = io.now();
             shared.update(|machine| machine.on_disk_job(job, outcome, now));
             file
         }));
     }
 
-    /// Returns whether there were any.
+    /// Performs the machine's pending steps. Returns whether there were any.
     fn perform_steps(&mut self) -> bool {
-        let steps = self.shared.0.lock().machine.take_steps();
+        let steps = self.shared.state.lock().machine.take_steps();
         let has_steps = !steps.is_empty();
         self.load_regions_together(&steps);
         for step in steps {
             match step {
                 FeedStep::Locate(job) => self.jobs.push(boxed(self.locate(job))),
-                FeedStep::CheckSafePoint(job) => self.jobs.push(boxed(self.check(job))),
-                FeedStep::ResolveLocks(round) => self.jobs.push(boxed(self.resolve(round))),
+                FeedStep::CheckSafePoint(job) => self.jobs.push(boxed(self.check_safe_point(job))),
+                FeedStep::ResolveLocks(round) => self.jobs.push(boxed(self.resolve_locks(round))),
                 FeedStep::Send(store, to, request) => self.send(store, to, request),
                 FeedStep::Close(store) => drop(self.streams.remove(&store)),
                 FeedStep::CancelAll => {
@@ -315,8 +368,8 @@ impl<'a> FeedTask<'a> {
         has_steps
     }
 
-    /// Loads the regions of several lookups into the cache during their backoffs. Those end at
-    /// different times, so each lookup would send a request of its own.
+    /// Loads the regions of several lookups into the cache during their backoffs. The backoffs end
+    /// at different times, so each lookup would send a request of its own.
     fn load_regions_together(&mut self, steps: &VecDeque<FeedStep>) {
         let keys = Vec::from_iter(steps.iter().filter_map(|step| match step {
             FeedStep::Locate(job) => Some(job.range.start().clone()),
@@ -342,7 +395,7 @@ impl<'a> FeedTask<'a> {
         let timeout = handle.call_options.config.requests.timeout;
         let stream = feeds
             .streams
-            .subscribe(self.io, scope, (to, request), is_dedicated, timeout);
+            .subscribe(self.io, scope, to, request, is_dedicated, timeout);
         self.streams.insert(store, stream);
     }
 
@@ -351,7 +404,9 @@ impl<'a> FeedTask<'a> {
     }
 
     fn locate(&self, job: LocateJob) -> impl Future<Output = ()> + use<'a> {
-        let (shared, lookups, call) = (self.shared, self.lookups, self.call());
+        let shared = self.shared;
+        let lookups = self.lookups;
+        let call = self.call();
         async move {
             let mut leaders = Vec::new();
             let located = async {
@@ -362,32 +417,41 @@ impl<'a> FeedTask<'a> {
                 // Boxed, since many jobs can wait for their backoff.
                 boxed(lookups.locate(&call, &job.range, None, &mut leaders)).await
             };
-            let (error, now) = (located.await.err(), call.now());
+            let error = located.await.err();
+            let now = call.now();
             shared.update(|machine| machine.on_located(&job, leaders, error, now));
         }
     }
 
-    fn check(&self, job: SafePointJob) -> impl Future<Output = ()> + use<'a> {
-        let (shared, lookups, call) = (self.shared, self.lookups, self.call());
+    fn check_safe_point(&self, job: SafePointJob) -> impl Future<Output = ()> + use<'a> {
+        let shared = self.shared;
+        let lookups = self.lookups;
+        let call = self.call();
         async move {
-            let checked = sleep(call.io(), job.delay, Why::ChangeFeed);
-            let checked = checked.and_then(|()| lookups.check_safe_point(&call, job.from));
-            let (checked, now) = (checked.await, call.now());
-            shared.update(|machine| machine.on_checked(job, checked, now));
+            let result = sleep(call.io(), job.delay, Why::ChangeFeed)
+                .and_then(|()| lookups.check_safe_point(&call, job.from))
+                .await;
+            let now = call.now();
+            shared.update(|machine| machine.on_checked(job, result, now));
         }
     }
 
-    fn resolve(&self, round: LockRound) -> impl Future<Output = ()> + use<'a> {
-        let (shared, lookups, mut call) = (self.shared, self.lookups, self.call());
+    fn resolve_locks(&self, round: LockRound) -> impl Future<Output = ()> + use<'a> {
+        let shared = self.shared;
+        let lookups = self.lookups;
+        let mut call = self.call();
         async move {
-            let (found, now) = (lookups.run_lock_round(&mut call, &round).await, call.now());
+            let found = lookups.run_lock_round(&mut call, &round).await;
+            let now = call.now();
             shared.update(|machine| machine.on_locks_resolved(&round, found, now));
         }
     }
 
     /// Ends the feed once the keyspace is disabled or has another clock. The stores notice neither.
     fn keep_checking_keyspace(&self) -> impl Future<Output = ()> + use<'a> {
-        let (shared, lookups, call) = (self.shared, self.lookups, self.call());
+        let shared = self.shared;
+        let lookups = self.lookups;
+        let call = self.call();
         async move {
             while sleep(call.io(), KEYSPACE_INTERVAL, Why::ChangeFeed)
                 .await

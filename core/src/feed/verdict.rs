@@ -32,23 +32,39 @@ pub(super) enum FeedCause {
 }
 
 impl FeedCause {
-    /// The name in errors and metrics, and the backoff before the registration.
-    pub(super) const fn spec(self) -> (&'static str, BackoffKind) {
-        use BackoffKind::{RegionMiss, RegionScheduling, TikvRpc, TikvServerBusy};
+    /// The kind of backoff before the registration.
+    pub(super) const fn backoff_kind(self) -> BackoffKind {
         match self {
-            FeedCause::Start => ("start", RegionMiss),
-            FeedCause::Pass => ("pass", RegionMiss),
-            FeedCause::NotLeader => ("not_leader", RegionScheduling),
-            FeedCause::EpochNotMatch => ("epoch_not_match", RegionMiss),
-            FeedCause::RegionNotFound => ("region_not_found", RegionMiss),
-            FeedCause::ServerIsBusy => ("server_is_busy", TikvServerBusy),
-            FeedCause::Congested => ("congested", TikvServerBusy),
-            FeedCause::StreamEnded => ("call_ended", TikvRpc),
-            FeedCause::Silence => ("silence", RegionScheduling),
-            FeedCause::Stall => ("stall", RegionMiss),
-            FeedCause::Replaced => ("replaced", RegionMiss),
-            FeedCause::LookupFailed => ("lookup_failed", RegionMiss),
-            FeedCause::LeftSharedStream => ("left_shared_call", RegionMiss),
+            FeedCause::NotLeader | FeedCause::Silence => BackoffKind::RegionScheduling,
+            FeedCause::ServerIsBusy | FeedCause::Congested => BackoffKind::TikvServerBusy,
+            FeedCause::StreamEnded => BackoffKind::TikvRpc,
+            FeedCause::Start
+            | FeedCause::Pass
+            | FeedCause::EpochNotMatch
+            | FeedCause::RegionNotFound
+            | FeedCause::Stall
+            | FeedCause::Replaced
+            | FeedCause::LookupFailed
+            | FeedCause::LeftSharedStream => BackoffKind::RegionMiss,
+        }
+    }
+
+    /// The name in errors and metrics. These names are stable, and `call` in them means a stream.
+    pub(super) const fn label(self) -> &'static str {
+        match self {
+            FeedCause::Start => "start",
+            FeedCause::Pass => "pass",
+            FeedCause::NotLeader => "not_leader",
+            FeedCause::EpochNotMatch => "epoch_not_match",
+            FeedCause::RegionNotFound => "region_not_found",
+            FeedCause::ServerIsBusy => "server_is_busy",
+            FeedCause::Congested => "congested",
+            FeedCause::StreamEnded => "call_ended",
+            FeedCause::Silence => "silence",
+            FeedCause::Stall => "stall",
+            FeedCause::Replaced => "replaced",
+            FeedCause::LookupFailed => "lookup_failed",
+            FeedCause::LeftSharedStream => "left_shared_call",
         }
     }
 }
@@ -61,9 +77,9 @@ pub(super) struct Interruption {
 }
 
 impl Interruption {
-    /// One that names a region and its store.
+    /// An interruption whose error names a region and its store.
     pub(super) fn at(leader: &RegionLeader, cause: FeedCause, message: &str) -> Self {
-        let refusal = RegionRefusal::new(leader.region.id, leader.store, cause.spec().0, message);
+        let refusal = RegionRefusal::new(leader.region.id, leader.store, cause.label(), message);
         let error = Error::Region(Box::new(refusal));
         Interruption { cause, error }
     }
@@ -72,23 +88,34 @@ impl Interruption {
 /// The time without another `region_not_found` after which progress resets their count. A
 /// store sends that error for other causes too.
 const NOT_FOUND_TTL: Duration = Duration::from_secs(30);
+/// The number of `region_not_found` errors that indicate writes of keys that begin with `r`.
+const NOT_FOUND_BEFORE_SPLIT: u32 = 3;
 
 /// The number of `region_not_found` errors for one region and epoch, and the time of the last.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct NotFoundCount(RegionVerId, u32, Instant);
+pub(super) struct NotFoundCount {
+    region: RegionVerId,
+    count: u32,
+    last_at: Instant,
+}
 
 impl NotFoundCount {
-    /// Counts an error. Returns whether the region must be split at `r` and `s`: three are taken
-    /// for writes of keys that begin with `r`, if it can have them. `Err` ends the feed.
+    /// Counts an error. Returns whether the region must be split at `r` and `s`, because it can
+    /// have keys that begin with `r`, and the error keeps occurring. `Err` ends the feed.
     pub(super) fn add(
         &mut self,
         leader: &RegionLeader,
         scope: &FeedScope,
         now: Instant,
     ) -> Result<bool, Error> {
-        let before = if self.0 == leader.region { self.1 } else { 0 };
-        *self = NotFoundCount(leader.region, (before + 1) % 3, now);
-        let must_split = self.1 == 0 && scope.overlaps_raw_prefix(&leader.range);
+        if self.region != leader.region {
+            self.region = leader.region;
+            self.count = 0;
+        }
+        self.count = (self.count + 1) % NOT_FOUND_BEFORE_SPLIT;
+        self.last_at = now;
+
+        let must_split = self.count == 0 && scope.overlaps_raw_prefix(&leader.range);
         if must_split && !scope.may_split {
             return Err(Error::invalid_argument(format!(
                 "writes of keys that begin with `r` keep ending the change feed of region {}; \
@@ -102,9 +129,10 @@ impl NotFoundCount {
     /// The count after a resolved timestamp. Even occasional errors are worth a split, since each
     /// costs a scan. But they must not end a feed that advances.
     pub(super) fn after_progress(self, scope: &FeedScope, now: Instant) -> Self {
-        match scope.may_split && now.since(self.2) < NOT_FOUND_TTL {
-            true => self,
-            false => NotFoundCount::default(),
+        if scope.may_split && now.since(self.last_at) < NOT_FOUND_TTL {
+            self
+        } else {
+            NotFoundCount::default()
         }
     }
 }
@@ -125,6 +153,7 @@ pub(super) fn on_error_event(
         server_is_busy,
         congested,
     } = error;
+
     if let Some(mismatch) = cluster_id_mismatch {
         return Err(Error::ClusterIdMismatch {
             expected: mismatch.request,
@@ -132,11 +161,17 @@ pub(super) fn on_error_event(
             from: leader.endpoint.address().clone(),
         });
     } else if duplicate_request.is_some() || compatibility.is_some() {
-        let name = duplicate_request.map_or("compatibility", |_| "duplicate_request");
-        let (store, region) = (&leader.endpoint, leader.region.id);
+        let name = if duplicate_request.is_some() {
+            "duplicate_request"
+        } else {
+            "compatibility"
+        };
+        let store = &leader.endpoint;
+        let region = leader.region.id;
         let message = format!("{store} refused the change feed of region {region}: {name}");
         return Err(Error::protocol(message));
     }
+
     let (cause, message) = if not_leader.is_some() {
         (FeedCause::NotLeader, "")
     } else if epoch_not_match.is_some() {
@@ -164,11 +199,12 @@ pub(super) fn on_stream_ended(
         return Err(unsupported(Feature::ChangeFeed, store.to_string(), None));
     }
     let error = store.failure(error);
-    match error.is_temporary() {
-        false => Err(error),
-        true => Ok(Interruption {
+    if error.is_temporary() {
+        Ok(Interruption {
             cause: FeedCause::StreamEnded,
             error,
-        }),
+        })
+    } else {
+        Err(error)
     }
 }

@@ -10,7 +10,7 @@ use super::change::{Change, ChangeBatch, ChangeId, RowValues};
 use super::planted;
 use super::spill::{DiskJob, DiskOutcome, SpillIndex};
 use crate::base::invariants::CheckInterval;
-use crate::base::{Error, Key, Timestamp};
+use crate::base::{Error, Timestamp};
 use crate::plant;
 
 /// A batch ends with the commit timestamp that takes it to this size. The feed fills its memory
@@ -30,6 +30,7 @@ pub(crate) struct FeedLimits {
 }
 
 impl FeedLimits {
+    /// The memory that is freed at a time by writing to disk.
     fn portion(self) -> usize {
         (self.memory / 2).min(PORTION_BYTES_MAX)
     }
@@ -44,15 +45,15 @@ pub(super) struct HeldChanges {
     /// The memory of the prewrites of all registrations, which count against the same limit.
     pub(super) prewrite_bytes: usize,
     limits: FeedLimits,
-    /// The current limit of the memory, between those of `limits`.
+    /// The current limit of the memory, between `limits.memory` and `limits.commit`.
     max_bytes: usize,
     /// The changes that are not in memory.
     pub(super) disk: Option<Box<SpillIndex>>,
     /// The checkpoint of the last batch.
     taken: Timestamp,
-    /// All changes up to it are here, or were taken.
+    /// The timestamp up to which all changes are held or taken.
     complete: Timestamp,
-    /// No change above it is kept.
+    /// The highest commit timestamp whose changes are kept in this pass.
     horizon: Timestamp,
     /// Whether changes that must stay take more than half of the limit. No prewrite is then kept,
     /// since each would soon need memory to be freed.
@@ -117,10 +118,10 @@ impl HeldChanges {
     }
 
     fn first_in_memory(&self) -> Option<Timestamp> {
-        self.changes.keys().next().map(|id| id.0)
+        self.changes.keys().next().map(|id| id.commit_ts)
     }
 
-    /// All changes up to it are in memory, or were taken.
+    /// The timestamp up to which all changes are in memory or taken.
     fn ready(&self) -> Timestamp {
         self.first_on_disk()
             .map_or(self.complete, |first| self.complete.min(first.previous()))
@@ -147,10 +148,12 @@ impl HeldChanges {
     /// The bytes of prewrites to drop before [`shrink`](Self::shrink). Their commits cause another
     /// pass, so they stay while they take half of the limit at most, and changes can go to disk.
     pub(super) fn prewrite_excess(&self) -> usize {
-        match self.can_spill() && !self.is_crowded {
-            true if self.prewrite_bytes <= self.max_bytes / 2 => 0,
-            true => self.prewrite_bytes - self.max_bytes / 4,
-            false => self.excess().min(self.prewrite_bytes),
+        if !self.can_spill() || self.is_crowded {
+            self.excess().min(self.prewrite_bytes)
+        } else if self.prewrite_bytes > self.max_bytes / 2 {
+            self.prewrite_bytes - self.max_bytes / 4
+        } else {
+            0
         }
     }
 
@@ -158,82 +161,95 @@ impl HeldChanges {
     /// changes, which replace themselves.
     pub(super) fn hold(&mut self, id: ChangeId, values: RowValues) {
         plant!(planted::second_copy(&id, &self.changes).map(|id| self.hold(id, values.clone())));
-        if id.0 > self.horizon {
+        if id.commit_ts > self.horizon {
             return;
         }
-        self.bytes += values.bytes(&id.2);
+        self.bytes += values.bytes(&id.key);
         match self.changes.entry(id) {
-            Entry::Vacant(entry) => drop(entry.insert(values)),
-            Entry::Occupied(mut entry) => self.bytes -= entry.insert(values).bytes(&entry.key().2),
+            Entry::Vacant(entry) => {
+                entry.insert(values);
+            }
+            Entry::Occupied(mut entry) => {
+                let replaced = entry.insert(values);
+                self.bytes -= replaced.bytes(&entry.key().key);
+            }
         }
         self.after_change();
     }
 
-    /// Gives up the changes from `commit_ts` on, which is above `taken`, until the next pass.
+    /// Drops the changes from `commit_ts` on, which is above `taken`, until the next pass.
     pub(super) fn exclude_from(&mut self, commit_ts: Timestamp) {
         self.horizon = self.horizon.min(commit_ts.previous());
         self.complete = self.complete.min(self.horizon);
-        self.disk
-            .iter_mut()
-            .for_each(|disk| disk.drop_from(commit_ts));
+        if let Some(disk) = &mut self.disk {
+            disk.drop_from(commit_ts);
+        }
         while let Some(last) = self.changes.last_entry()
-            && last.key().0 > self.horizon
+            && last.key().commit_ts > self.horizon
         {
-            let ((_, _, key), values) = last.remove_entry();
-            self.bytes -= values.bytes(&key);
+            let (id, values) = last.remove_entry();
+            self.bytes -= values.bytes(&id.key);
         }
         self.after_change();
     }
 
-    /// Gives up the changes on disk, and all later ones.
+    /// Drops the changes on disk, and all later ones.
     pub(super) fn abandon_disk(&mut self) {
-        self.first_on_disk()
-            .into_iter()
-            .for_each(|first| self.exclude_from(first));
+        if let Some(first) = self.first_on_disk() {
+            self.exclude_from(first);
+        }
     }
 
     /// Frees memory: by writing the newest changes to disk, or else by lowering the horizon until
-    /// half of the limit is free. The lowest commit timestamp that could go stays if it fits the
-    /// limit, so that each pass delivers one.
+    /// half of the limit is free. The changes of the lowest incomplete commit timestamp are kept if
+    /// they fit the limit, so that each pass makes progress.
     pub(super) fn shrink(&mut self) {
         let can_spill = self.can_spill();
-        // Complete changes stay, unless reading them from a disk has exceeded the limit.
-        let incomplete = (self.complete.next(), Timestamp::ZERO, Key::EMPTY)..;
-        let incomplete = self.changes.range(incomplete).next().map(|(id, _)| id.0);
-        let lowest = match incomplete.filter(|_| !can_spill) {
-            None if self.is_over_limit() => self.first_in_memory(),
-            lowest => lowest,
-        };
-        if let Some(lowest) = lowest {
-            match can_spill {
-                true => self.spill_above(lowest),
-                false => self.exclude_above(lowest),
+        if let Some(lowest) = self.lowest_to_evict(can_spill) {
+            if can_spill {
+                self.spill_above(lowest);
+            } else {
+                self.exclude_above(lowest);
             }
             if self.is_over_limit() && self.prewrite_bytes == 0 {
                 self.on_large_commit(lowest);
             }
         }
-        self.is_crowded |= self.is_over_limit() || !can_spill && self.excess() > 0;
+        self.is_crowded |= self.is_over_limit() || (!can_spill && self.excess() > 0);
         self.after_change();
+    }
+
+    /// The lowest commit timestamp whose changes [`shrink`](Self::shrink) may remove from memory.
+    fn lowest_to_evict(&self, can_spill: bool) -> Option<Timestamp> {
+        // Complete changes stay, unless reading them from a disk has exceeded the limit.
+        let incomplete = ChangeId::first_at(self.complete.next())..;
+        if !can_spill && let Some((id, _)) = self.changes.range(incomplete).next() {
+            Some(id.commit_ts)
+        } else if self.is_over_limit() {
+            self.first_in_memory()
+        } else {
+            None
+        }
     }
 
     fn exclude_above(&mut self, lowest: Timestamp) {
         while self.excess() > 0
-            && let Some((&(highest, ..), _)) = self.changes.last_key_value()
-            && highest > lowest
+            && let Some((last, _)) = self.changes.last_key_value()
+            && last.commit_ts > lowest
         {
-            self.exclude_from(highest);
+            self.exclude_from(last.commit_ts);
         }
     }
 
     fn spill_above(&mut self, lowest: Timestamp) {
-        let (mut newest, target) = (Vec::new(), self.max_bytes - self.limits.portion());
+        let mut newest = Vec::new();
+        let target = self.max_bytes - self.limits.portion();
         while self.total_bytes() > target
             && let Some(last) = self.changes.last_entry()
-            && last.key().0 > lowest
+            && last.key().commit_ts > lowest
         {
             let (id, values) = last.remove_entry();
-            self.bytes -= values.bytes(&id.2);
+            self.bytes -= values.bytes(&id.key);
             newest.push((id, values));
         }
         if let Some(disk) = &mut self.disk {
@@ -241,15 +257,15 @@ impl HeldChanges {
         }
     }
 
-    /// The limit is exceeded, and the memory has no later commit than this.
+    /// Raises the limit for the newest commit in memory, which exceeds it, or drops that commit.
     fn on_large_commit(&mut self, commit_ts: Timestamp) {
-        let before = self.bytes;
-        if self.first_in_memory() == Some(commit_ts) && before <= self.limits.commit {
-            self.max_bytes = self.limits.commit.min(before + self.limits.portion());
+        let bytes_before = self.bytes;
+        if self.first_in_memory() == Some(commit_ts) && bytes_before <= self.limits.commit {
+            self.max_bytes = self.limits.commit.min(bytes_before + self.limits.portion());
             return;
         }
         self.exclude_from(commit_ts);
-        if before - self.bytes > self.limits.commit {
+        if bytes_before - self.bytes > self.limits.commit {
             self.too_large = Some(commit_ts);
         }
     }
@@ -260,10 +276,10 @@ impl HeldChanges {
         let room = has_changes.then(|| (self.max_bytes / 2).saturating_sub(self.total_bytes()));
         let job = self.disk.as_mut()?.next_job(self.complete, room);
         self.exclude_lost();
-        Some(job).filter(|job| !job.0.is_empty())
+        (!job.transfers.is_empty()).then_some(job)
     }
 
-    /// The memory can be over its limit afterwards.
+    /// Applies the outcome of a disk job. The memory can be over its limit afterwards.
     pub(super) fn on_disk_job(&mut self, job: DiskJob, outcome: DiskOutcome) {
         let read = self.disk.as_mut().map(|disk| disk.on_done(job, outcome));
         self.exclude_lost();
@@ -306,23 +322,28 @@ impl HeldChanges {
         if !self.has_batch() {
             return None;
         }
-        let (mut changes, mut checkpoint, before) = (Vec::new(), self.ready(), self.bytes);
+
+        let mut changes = Vec::new();
+        let mut checkpoint = self.ready();
+        let bytes_before = self.bytes;
         while let Some(first) = self.changes.first_entry()
-            && first.key().0 <= checkpoint
+            && first.key().commit_ts <= checkpoint
         {
-            let ((commit_ts, start_ts, key), values) = first.remove_entry();
-            self.bytes -= values.bytes(&key);
-            if before - self.bytes >= BATCH_BYTES {
-                checkpoint = commit_ts;
+            let (id, values) = first.remove_entry();
+            self.bytes -= values.bytes(&id.key);
+            if bytes_before - self.bytes >= BATCH_BYTES {
+                // The loop still takes the other changes of this commit timestamp.
+                checkpoint = id.commit_ts;
             }
             changes.push(Change {
-                key,
+                key: id.key,
                 value: values.value,
                 old_value: values.old_value,
-                start_ts,
-                commit_ts,
+                start_ts: id.start_ts,
+                commit_ts: id.commit_ts,
             });
         }
+
         self.taken = checkpoint;
         self.max_bytes = self.limits.memory.max(self.total_bytes());
         self.is_crowded &= self.excess() > 0;
@@ -348,7 +369,7 @@ impl HeldChanges {
         debug_assert!(self.max_bytes >= self.limits.memory);
         // The simulator's checker has to find this bug, with debug assertions as without them.
         let taken = plant!(FeedResolvedFalls => Timestamp::ZERO, else self.taken);
-        let in_memory = self.changes.keys().map(|(commit_ts, ..)| *commit_ts);
+        let in_memory = self.changes.keys().map(|id| id.commit_ts);
         for commit_ts in in_memory.chain(self.first_on_disk()) {
             debug_assert!(commit_ts > taken, "{commit_ts} would be repeated");
             debug_assert!(
@@ -356,7 +377,10 @@ impl HeldChanges {
                 "{commit_ts} is above the horizon"
             );
         }
-        let sizes = self.changes.iter().map(|(id, values)| values.bytes(&id.2));
+        let sizes = self
+            .changes
+            .iter()
+            .map(|(id, values)| values.bytes(&id.key));
         debug_assert_eq!(self.bytes, sizes.sum::<usize>());
     }
 }

@@ -11,6 +11,14 @@ use crate::feed::change::OVERHEAD_BYTES;
 /// The size of each change.
 const UNIT: usize = 1 << 20;
 
+fn change_id(commit_ts: u64, key: u8) -> ChangeId {
+    ChangeId {
+        commit_ts: commit_ts.into(),
+        start_ts: 1.into(),
+        key: [key].into(),
+    }
+}
+
 fn held(max_units: usize, commits: &[u64]) -> HeldChanges {
     let memory = max_units * UNIT;
     let mut held = HeldChanges::new(
@@ -26,10 +34,7 @@ fn held(max_units: usize, commits: &[u64]) -> HeldChanges {
             value: Some(vec![0; UNIT - OVERHEAD_BYTES - 1].into()),
             old_value: None,
         };
-        held.hold(
-            ((*commit_ts).into(), 1.into(), [index as u8].into()),
-            values,
-        );
+        held.hold(change_id(*commit_ts, index as u8), values);
     }
     held
 }
@@ -74,11 +79,11 @@ fn only_a_single_commit_may_take_the_higher_limit() {
 }
 
 #[test]
-fn shrinking_drops_whole_commit_timestamps_from_the_top() {
+fn shrinking_drops_all_changes_of_the_newest_commit_timestamps() {
     for (commits, complete, horizon, units_left, too_large) in [
         (&[11, 12, 13, 14, 15][..], 10, 12, 2, false),
         (&[11, 13, 13, 14, 15], 10, 12, 1, false),
-        // The lowest one stays while it fits.
+        // The changes of the lowest commit timestamp are kept if they fit the limit.
         (&[12, 12, 12, 12, 15], 10, 14, 4, false),
         (&[12, 12, 12, 12, 12], 10, 11, 0, true),
         // Complete changes always stay.
@@ -100,9 +105,9 @@ fn shrinking_drops_whole_commit_timestamps_from_the_top() {
 enum Operation {
     /// The stores send one of the changes that are not complete yet, perhaps again.
     Send(prop::sample::Index),
-    /// They send all changes of so many further timestamps, and resolve the last.
+    /// The stores send all changes of this many further timestamps, and resolve the last.
     Resolve(u64),
-    /// The change at so many timestamps above the complete ones has an unknown value.
+    /// The change at this many timestamps above the complete ones has an unknown value.
     Exclude(u64),
     /// The disk carries out a job, or fails.
     Disk {
@@ -175,8 +180,7 @@ impl ModelledFeed {
             value: Some(vec![key].into()),
             old_value: None,
         };
-        self.held
-            .hold((commit_ts.into(), 1.into(), [key].into()), values);
+        self.held.hold(change_id(commit_ts, key), values);
         self.free_memory();
     }
 
@@ -190,7 +194,7 @@ impl ModelledFeed {
         let Some(job) = self.held.next_disk_job() else {
             return;
         };
-        let results = job.0.iter().map(|transfer| match &transfer.data {
+        let results = job.transfers.iter().map(|transfer| match &transfer.data {
             _ if fails => Err(io::Error::other("the disk has failed")),
             Some(data) => {
                 self.file.insert(transfer.offset, data.clone());

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::feed::FeedMachine;
+use super::reports::Diagnosis;
 use super::state::REPORT_INTERVAL;
 use crate::base::Instant;
 use crate::feed::spill::{DiskJob, DiskOutcome};
@@ -17,20 +18,22 @@ const DISK_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// The feed's demand on its disk.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::feed) enum DiskUse {
-    /// It needs no file.
+    /// The feed needs no file.
     Idle,
-    /// It needs dedicated streams, since it may have to stop reading them.
+    /// The feed needs dedicated streams, since it may have to stop reading them.
     Active,
-    /// It must not read its streams.
+    /// The feed must not read its streams.
     Backpressure,
 }
 
 impl FeedMachine {
     pub(in crate::feed) fn disk_use(&self) -> DiskUse {
-        match (self.held.has_backpressure(), self.held.uses_disk()) {
-            (true, _) => DiskUse::Backpressure,
-            (false, true) => DiskUse::Active,
-            (false, false) => DiskUse::Idle,
+        if self.held.has_backpressure() {
+            DiskUse::Backpressure
+        } else if self.held.uses_disk() {
+            DiskUse::Active
+        } else {
+            DiskUse::Idle
         }
     }
 
@@ -77,10 +80,10 @@ impl FeedMachine {
                 let advice = format!(
                     "the file for a backlog in {folder:?} {problem}, or the stores send it several times"
                 );
-                self.report(("disk", advice));
+                self.report(Diagnosis::new("disk", advice));
             }
         }
-        self.settle();
+        self.after_input();
         self.resume_if_drained();
     }
 }

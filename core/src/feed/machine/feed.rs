@@ -1,4 +1,4 @@
-//! The passes of a feed, and the way of each piece to its registration.
+//! The passes of a feed, and the lookup, registration and retry of each piece.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::num::NonZeroU32;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::planted;
 use super::state::{
     FeedStep, LocateJob, LockFindings, PieceFailures, PieceStage, PieceState, Preparation,
-    Registration, ReportTimes,
+    Registration, ReportTimes, ResolvedMark,
 };
 use crate::backoff::{Backoffer, budget};
 use crate::base::{Error, Instant, Key, KeyRange, Random, Result, Timestamp};
@@ -31,12 +31,12 @@ pub(crate) struct FeedMachine {
     pub(super) scope: FeedScope,
     pub(super) held: HeldChanges,
     pub(super) pieces: Pieces<PieceState>,
-    /// By store id.
+    /// The streams, by store id.
     pub(super) streams: BTreeMap<u64, StoreStream>,
     pub(super) steps: VecDeque<FeedStep>,
     phase: FeedPhase,
-    /// A failure since the last progress that the application has not got yet.
-    pub(super) temporary: Option<Error>,
+    /// A failure since the last progress that the application has not received yet.
+    pub(super) temporary_error: Option<Error>,
     /// The time of the last progress, or of the start of the pass.
     pub(super) advanced_at: Instant,
     pub(super) reports: ReportTimes,
@@ -61,12 +61,23 @@ pub(crate) struct FeedMachine {
 
 #[derive(Debug)]
 enum FeedPhase {
-    /// In a pass that began at this checkpoint.
-    Reading(Timestamp),
-    /// At the horizon, until the application has taken all changes. With the delay after that.
-    Draining(Duration),
-    /// With the error that follows the last batch, until the application has got it.
+    /// The feed is in a pass that began at the checkpoint `from`.
+    Reading { from: Timestamp },
+    /// The pass has reached its horizon. The next one begins `delay` after the application has
+    /// taken all changes.
+    Draining { delay: Duration },
+    /// The feed has ended. The application takes the error after the last batch.
     Ended(Option<Error>),
+}
+
+/// The state of a feed that its metrics show.
+pub(in crate::feed) struct FeedProgress {
+    /// The checkpoint of the last batch.
+    pub(in crate::feed) checkpoint: Timestamp,
+    /// The memory that counts against the limit.
+    pub(in crate::feed) held_bytes: usize,
+    /// The size of the chunks on disk; `None` for a feed without a disk.
+    pub(in crate::feed) disk_bytes: Option<u64>,
 }
 
 impl FeedMachine {
@@ -77,7 +88,8 @@ impl FeedMachine {
         start: Timestamp,
         leaders: Vec<RegionLeader>,
         limits: FeedLimits,
-        (backoff_weight, random): (NonZeroU32, Random),
+        backoff_weight: NonZeroU32,
+        random: Random,
         now: Instant,
     ) -> Self {
         let mut feed = FeedMachine {
@@ -86,8 +98,8 @@ impl FeedMachine {
             pieces: Pieces::none(),
             streams: BTreeMap::new(),
             steps: VecDeque::new(),
-            phase: FeedPhase::Reading(start),
-            temporary: None,
+            phase: FeedPhase::Reading { from: start },
+            temporary_error: None,
             advanced_at: now,
             reports: ReportTimes::default(),
             locks: None,
@@ -101,15 +113,18 @@ impl FeedMachine {
             backoff_weight,
             random,
         };
+
         let job = feed.begin_pass(FeedCause::Start, Duration::ZERO);
-        leaders.into_iter().for_each(|leader| feed.assign(leader));
-        for range in feed.left_by(&job) {
+        for leader in leaders {
+            feed.assign(leader);
+        }
+        for range in feed.unlocated_ranges(&job) {
             feed.steps.push_back(FeedStep::Locate(LocateJob {
                 range,
                 ..job.clone()
             }));
         }
-        feed.settle();
+        feed.after_input();
         feed
     }
 
@@ -119,7 +134,7 @@ impl FeedMachine {
             self.resume_if_drained();
             return Poll::Ready(Some(Ok(batch)));
         }
-        match (&mut self.phase, self.temporary.take()) {
+        match (&mut self.phase, self.temporary_error.take()) {
             (FeedPhase::Ended(_), _) if self.held.uses_disk() => Poll::Pending,
             (FeedPhase::Ended(error), _) => Poll::Ready(error.take().map(Err)),
             (_, Some(error)) => Poll::Ready(Some(Err(error))),
@@ -129,7 +144,7 @@ impl FeedMachine {
 
     /// Whether [`poll_batch`](Self::poll_batch) is ready.
     pub(in crate::feed) fn has_output(&self) -> bool {
-        self.held.has_batch() || self.temporary.is_some() || self.has_ended()
+        self.held.has_batch() || self.temporary_error.is_some() || self.has_ended()
     }
 
     pub(in crate::feed) fn take_steps(&mut self) -> VecDeque<FeedStep> {
@@ -140,16 +155,17 @@ impl FeedMachine {
         !self.steps.is_empty()
     }
 
-    /// Whether its task has no more work.
+    /// Whether the feed's task has no more work.
     pub(in crate::feed) fn has_ended(&self) -> bool {
         matches!(self.phase, FeedPhase::Ended(_)) && !self.held.uses_disk()
     }
 
-    /// The checkpoint of the last batch, the memory that counts against the limit, and the bytes on
-    /// disk.
-    pub(in crate::feed) fn progress(&self) -> (Timestamp, usize, Option<u64>) {
-        let on_disk = self.held.disk.as_ref().map(|disk| disk.stored_bytes);
-        (self.held.taken(), self.held.total_bytes(), on_disk)
+    pub(in crate::feed) fn progress(&self) -> FeedProgress {
+        FeedProgress {
+            checkpoint: self.held.taken(),
+            held_bytes: self.held.total_bytes(),
+            disk_bytes: self.held.disk.as_ref().map(|disk| disk.stored_bytes),
+        }
     }
 
     /// Ends the feed after the changes that are complete. The first error is kept.
@@ -167,26 +183,36 @@ impl FeedMachine {
 
     /// Passes a temporary error on to the application, and ends the feed after any other.
     pub(super) fn on_error(&mut self, error: Error) {
-        match error.is_temporary() {
-            true => self.temporary = Some(error),
-            false => self.end(error),
+        if error.is_temporary() {
+            self.temporary_error = Some(error);
+        } else {
+            self.end(error);
         }
     }
 
+    /// Makes the whole range one piece, and returns the job that locates it.
     fn begin_pass(&mut self, cause: FeedCause, delay: Duration) -> LocateJob {
-        let (from, serial) = (self.held.complete(), self.next_serial());
+        let from = self.held.complete();
+        let serial = self.next_serial();
         let state = PieceState {
             stage: PieceStage::Locating(serial),
             cause,
             failures: self.no_failures(),
-            advanced: (Timestamp::ZERO, self.now),
+            advanced: ResolvedMark {
+                ts: Timestamp::ZERO,
+                arrived_at: self.now,
+            },
             remedies: Default::default(),
         };
+
         self.held.lift_horizon();
         self.pieces = Pieces::whole(self.scope.range.clone(), from, state);
-        self.phase = FeedPhase::Reading(from);
-        (self.advanced_at, self.next_round) = (self.now, self.now);
-        (self.locks, self.backpressure_ticks) = (None, 0);
+        self.phase = FeedPhase::Reading { from };
+        self.advanced_at = self.now;
+        self.next_round = self.now;
+        self.locks = None;
+        self.backpressure_ticks = 0;
+
         LocateJob {
             serial,
             range: self.scope.range.clone(),
@@ -195,6 +221,7 @@ impl FeedMachine {
         }
     }
 
+    /// Ends all registrations, and drops the changes that are not complete.
     fn stop_reading(&mut self, next: FeedPhase) {
         self.phase = next;
         self.pieces = Pieces::none();
@@ -204,8 +231,9 @@ impl FeedMachine {
         self.steps.push_back(FeedStep::CancelAll);
     }
 
+    /// Begins the next pass if the application has taken all changes of the last one.
     pub(super) fn resume_if_drained(&mut self) {
-        if let FeedPhase::Draining(delay) = self.phase
+        if let FeedPhase::Draining { delay } = self.phase
             && self.held.is_empty()
         {
             if let Some(error) = self.held.too_large() {
@@ -217,33 +245,42 @@ impl FeedMachine {
         }
     }
 
-    /// Follows each input: raises the checkpoint, ends the pass at the horizon, and fills the room
-    /// for scans.
-    pub(super) fn settle(&mut self) {
-        let (FeedPhase::Reading(from), Some(resolved)) =
-            (&self.phase, self.pieces.least_resolved())
-        else {
+    /// Raises the checkpoint. Then registers queued pieces, or ends the pass at its horizon.
+    pub(super) fn after_input(&mut self) {
+        let FeedPhase::Reading { from } = self.phase else {
             return;
         };
-        let from = *from;
+        let Some(resolved) = self.pieces.least_resolved() else {
+            return;
+        };
+
         if self.held.advance(resolved) {
-            (self.advanced_at, self.temporary, self.slow_scans) = (self.now, None, 0);
+            self.advanced_at = self.now;
+            self.temporary_error = None;
+            self.slow_scans = 0;
         }
+
         if self.held.complete() < self.held.horizon() {
             for store in Vec::from_iter(self.streams.keys().copied()) {
                 self.register_queued(store);
             }
-            return;
+        } else {
+            self.end_pass(from);
         }
+    }
+
+    /// Ends the pass that began at the checkpoint `from`.
+    fn end_pass(&mut self, from: Timestamp) {
         if let Some(error) = self.held.too_large() {
             return self.end(error);
         }
         // A large transaction that is still being committed can end one pass after the other.
-        let delay = match self.held.complete() == from {
-            true => RETRY_DELAY,
-            false => Duration::ZERO,
+        let delay = if self.held.complete() == from {
+            RETRY_DELAY
+        } else {
+            Duration::ZERO
         };
-        self.stop_reading(FeedPhase::Draining(delay));
+        self.stop_reading(FeedPhase::Draining { delay });
         self.resume_if_drained();
     }
 
@@ -259,11 +296,14 @@ impl FeedMachine {
         match &error {
             // The checks of the stores may not have passed.
             Some(error) if !error.is_temporary() => return self.end(error.clone()),
-            Some(error) => self.temporary = Some(error.clone()),
+            Some(error) => self.temporary_error = Some(error.clone()),
             None => {}
         }
-        leaders.into_iter().for_each(|leader| self.assign(leader));
-        for range in self.left_by(job) {
+
+        for leader in leaders {
+            self.assign(leader);
+        }
+        for range in self.unlocated_ranges(job) {
             let outdated =
                 || Error::pd("BatchScanRegions", "a region has changed during its lookup");
             let interruption = Interruption {
@@ -272,14 +312,16 @@ impl FeedMachine {
             };
             self.retry(range.start(), interruption, None);
         }
-        self.settle();
+        self.after_input();
     }
 
-    /// The pieces that still wait for a job.
-    fn left_by(&self, job: &LocateJob) -> Vec<KeyRange> {
-        let left = self.pieces.overlapping(&job.range);
-        let left = left.filter(|piece| piece.state.job() == Some(job.serial));
-        left.map(|piece| piece.range().clone()).collect()
+    /// The ranges of the pieces for which a job has found no leader.
+    fn unlocated_ranges(&self, job: &LocateJob) -> Vec<KeyRange> {
+        self.pieces
+            .overlapping(&job.range)
+            .filter(|piece| piece.state.job() == Some(job.serial))
+            .map(|piece| piece.range().clone())
+            .collect()
     }
 
     /// Makes a region's part of the range one piece, and queues its registration.
@@ -292,12 +334,15 @@ impl FeedMachine {
         let Some(range) = self.scope.piece_in(&leader) else {
             return;
         };
-        // The stream may have reached another store, which now has the old address and keeps it open.
+
+        // The stream may have reached another store, which now has the old address and keeps it
+        // open.
         let stream = self.streams.get(&leader.store);
         if stream.is_some_and(|stream| stream.endpoint.address() != leader.endpoint.address()) {
             let moved = Interruption::at(&leader, FeedCause::StreamEnded, "it has a new address");
             self.drop_stream(leader.store, &moved);
         }
+
         let mut replaced = Vec::new();
         for piece in self.pieces.overlapping(&range) {
             match piece.state.leader() {
@@ -315,6 +360,7 @@ impl FeedMachine {
                 None,
             );
         }
+
         self.pieces.cut_out(&range, PieceState::for_part);
         if let Some(piece) = self.pieces.get_mut(range.start()) {
             let open = || StoreStream::new(leader.endpoint.clone(), self.now);
@@ -324,16 +370,19 @@ impl FeedMachine {
         }
     }
 
+    /// Registers the queued pieces of a store, up to its limit of concurrent scans.
     fn register_queued(&mut self, store: u64) {
         while let Some(stream) = self.streams.get_mut(&store)
             && let Some(start) = stream.dequeue(self.held.disk.is_some())
             && let Some(piece) = self.pieces.get_mut(&start)
             && let Some(leader) = piece.state.leader().cloned()
         {
-            let (from, cause) = (piece.resolved(), piece.state.cause.spec().0);
+            let from = piece.resolved();
+            let cause = piece.state.cause.label();
             let remedies = piece.state.remedies;
             let request_id =
                 stream.register(leader.region.id, start, remedies.has_begun(), self.now);
+            // The search for a missing lock needs the commits at the lock's start timestamp.
             let scan_from = remedies
                 .searched()
                 .map_or(from, |ts| from.min(ts.previous()));
@@ -342,6 +391,7 @@ impl FeedMachine {
                 FeedStep::Send(store, stream.endpoint.clone(), request),
                 FeedStep::Measure(FeedMeasure::Registration { cause }),
             ]);
+
             self.last_serial += 1;
             piece.state.stage = PieceStage::Registered(Box::new(Registration {
                 serial: self.last_serial,
@@ -376,10 +426,12 @@ impl FeedMachine {
         interruption: Interruption,
         preparation: Option<Preparation>,
     ) {
-        let (serial, fresh) = (self.next_serial(), self.no_failures());
+        let serial = self.next_serial();
+        let no_failures = self.no_failures();
         let Some(piece) = self.pieces.get_mut(start) else {
             return;
         };
+
         let store = piece.state.leader().map(|leader| leader.store);
         if let Some(stream) = store.and_then(|store| self.streams.get_mut(&store)) {
             stream.remove(start, piece.state.registration().map(Registration::id));
@@ -387,16 +439,19 @@ impl FeedMachine {
         let old = std::mem::replace(&mut piece.state.stage, PieceStage::Locating(serial));
         let mut least_delay = Duration::ZERO;
         if let PieceStage::Registered(registration) = old {
-            let was_in_vain = registration.has_rows && registration.rows.resolved.is_zero();
-            piece.state.failures.scans += u32::from(was_in_vain);
-            // A silent registration has waited instead.
-            if was_in_vain && interruption.cause != FeedCause::Silence {
-                least_delay = piece.state.failures.rescan_delay();
+            if registration.is_scan_wasted() {
+                piece.state.failures.wasted_scans += 1;
+                // The timeout of a silent registration has already served as the delay.
+                if interruption.cause != FeedCause::Silence {
+                    least_delay = piece.state.failures.rescan_delay();
+                }
             }
             registration.rows.release(&mut self.held);
         }
-        let (range, failures) = (piece.range().clone(), &mut piece.state.failures);
-        let (kind, backoff) = (interruption.cause.spec().1, &mut failures.backoff);
+
+        let range = piece.range().clone();
+        let kind = interruption.cause.backoff_kind();
+        let backoff = &mut piece.state.failures.backoff;
         piece.state.cause = interruption.cause;
         let error = interruption.error;
         let delay = match backoff.next(kind, error.clone(), None, self.now, &self.random) {
@@ -405,13 +460,14 @@ impl FeedMachine {
                 delay
             }
             Err(exhausted) => {
-                *backoff = fresh.backoff;
-                // For the reports.
+                *backoff = no_failures.backoff;
+                // A report of the feed's lag names the last error.
                 backoff.remember(error, self.now);
                 self.on_error(exhausted);
                 RETRY_DELAY
             }
         };
+
         self.steps.push_back(FeedStep::Locate(LocateJob {
             serial,
             range,
@@ -424,7 +480,7 @@ impl FeedMachine {
         PieceFailures {
             backoff: Backoffer::new(budget::READ_MS, self.backoff_weight),
             not_found: Default::default(),
-            scans: 0,
+            wasted_scans: 0,
         }
     }
 

@@ -6,7 +6,7 @@ use tikv_proto::cdcpb::event::{Event, Row};
 use tikv_proto::cdcpb::{self, ChangeDataEvent, ResolvedTs};
 
 use super::feed::{FeedMachine, RETRY_DELAY};
-use super::state::{FeedStep, Preparation, SafePointJob};
+use super::state::{FeedStep, Preparation, ResolvedMark, SafePointJob};
 use crate::base::{Instant, Key, Result, Timestamp, TransportError};
 use crate::feed::rows::{ScanPhase, drop_prewrites};
 use crate::feed::store_stream::RegistrationId;
@@ -22,7 +22,7 @@ impl FeedMachine {
     ) {
         self.now = now;
         for event in message.events {
-            let id = (event.region_id, event.request_id);
+            let id = RegistrationId::new(event.region_id, event.request_id);
             let applied = match (self.piece_of(store, id), event.event) {
                 (Some(start), Some(Event::Entries(rows))) => self.on_rows(&start, &rows.entries),
                 (Some(start), Some(Event::Error(error))) => self.on_region_error(&start, &error),
@@ -36,7 +36,7 @@ impl FeedMachine {
         if let Some(resolved) = message.resolved_ts.filter(|it| it.ts != 0) {
             self.on_resolved(store, resolved);
         }
-        self.settle();
+        self.after_input();
     }
 
     /// Takes the end of the open stream to a store, or the failure to open it.
@@ -47,13 +47,13 @@ impl FeedMachine {
         now: Instant,
     ) {
         self.now = now;
-        let verdict = self.streams.get(&store);
-        match verdict.map(|stream| on_stream_ended(error, &stream.endpoint)) {
+        let stream = self.streams.get(&store);
+        match stream.map(|stream| on_stream_ended(error, &stream.endpoint)) {
             Some(Ok(interruption)) => self.drop_stream(store, &interruption),
             Some(Err(error)) => self.end(error),
             None => {}
         }
-        self.settle();
+        self.after_input();
     }
 
     /// Registers again at a store, after the feed has left a stream that it shared with others.
@@ -69,7 +69,9 @@ impl FeedMachine {
             .find_map(|piece| piece.state.leader().filter(|it| it.store == store));
         match leader.cloned() {
             Some(leader) => self.drop_stream(store, &Interruption::at(&leader, cause, message)),
-            None => drop(self.streams.remove(&store)),
+            None => {
+                self.streams.remove(&store);
+            }
         }
     }
 
@@ -90,7 +92,7 @@ impl FeedMachine {
             Ok(()) => {
                 registration.rows.on_checked();
                 let resolved = registration.rows.resolved;
-                self.count_resolved(&job.piece, resolved);
+                self.advance_piece(&job.piece, resolved);
             }
             Err(error) => {
                 let delay = RETRY_DELAY;
@@ -99,7 +101,7 @@ impl FeedMachine {
                 self.on_error(error);
             }
         }
-        self.settle();
+        self.after_input();
     }
 
     /// Cancels a stream, and locates its pieces again.
@@ -118,6 +120,7 @@ impl FeedMachine {
         self.streams.get(&store)?.piece(id).cloned()
     }
 
+    /// Applies the rows of a piece, and frees memory whenever they exceed the limit.
     fn on_rows(&mut self, start: &Key, rows: &[Row]) -> Result<()> {
         let mut rows = rows.iter().peekable();
         while rows.peek().is_some()
@@ -135,8 +138,7 @@ impl FeedMachine {
                 stream.last_scan_row_at = self.now;
                 if registration.rows.phase != ScanPhase::Scanning {
                     stream.on_scanned(registration.id());
-                    (registration.last_message_at, registration.left_out) =
-                        (self.now, Duration::ZERO);
+                    registration.reset_silence(self.now);
                     // A store scans what GC has left, without an error.
                     self.steps.push_back(FeedStep::CheckSafePoint(SafePointJob {
                         piece: start.clone(),
@@ -154,9 +156,13 @@ impl FeedMachine {
     pub(super) fn free_memory(&mut self) {
         while self.held.is_over_limit() {
             if self.held.prewrite_excess() > 0 {
-                let all = self.pieces.iter_mut();
-                let all = all.filter_map(|piece| piece.state.registration_mut());
-                drop_prewrites(all.map(|it| &mut it.rows).collect(), &mut self.held);
+                let matchers = self
+                    .pieces
+                    .iter_mut()
+                    .filter_map(|piece| piece.state.registration_mut())
+                    .map(|registration| &mut registration.rows)
+                    .collect();
+                drop_prewrites(matchers, &mut self.held);
             }
             self.held.shrink();
         }
@@ -164,34 +170,39 @@ impl FeedMachine {
 
     fn on_resolved(&mut self, store: u64, message: ResolvedTs) {
         for region in message.regions {
-            if let Some(start) = self.piece_of(store, (region, message.request_id))
+            let id = RegistrationId::new(region, message.request_id);
+            if let Some(start) = self.piece_of(store, id)
                 && let Some(piece) = self.pieces.get_mut(&start)
                 && let Some(registration) = piece.state.registration_mut()
             {
-                (registration.last_message_at, registration.left_out) = (self.now, Duration::ZERO);
+                registration.reset_silence(self.now);
                 if registration.rows.on_resolved(message.ts.into()) {
                     registration.unexplained = Default::default();
                 }
-                let (highest, phase) = (registration.rows.resolved, registration.rows.phase);
-                if highest > piece.state.advanced.0 {
-                    piece.state.advanced = (highest, self.now);
+                let highest = registration.rows.resolved;
+                let phase = registration.rows.phase;
+                if highest > piece.state.advanced.ts {
+                    piece.state.advanced = ResolvedMark {
+                        ts: highest,
+                        arrived_at: self.now,
+                    };
                 }
                 if phase == ScanPhase::Live {
-                    self.count_resolved(&start, message.ts.into());
+                    self.advance_piece(&start, message.ts.into());
                 }
             }
         }
     }
 
-    fn count_resolved(&mut self, start: &Key, resolved: Timestamp) {
-        let mut none = self.no_failures();
-        if let Some(piece) = self.pieces.get_mut(start).filter(|_| !resolved.is_zero()) {
-            none.not_found = piece
-                .state
-                .failures
-                .not_found
-                .after_progress(&self.scope, self.now);
-            piece.state.failures = none;
+    /// Raises the resolved timestamp of a live piece, and resets its failures.
+    fn advance_piece(&mut self, start: &Key, resolved: Timestamp) {
+        let mut failures = self.no_failures();
+        if !resolved.is_zero()
+            && let Some(piece) = self.pieces.get_mut(start)
+        {
+            let not_found = piece.state.failures.not_found;
+            failures.not_found = not_found.after_progress(&self.scope, self.now);
+            piece.state.failures = failures;
             piece.state.remedies.on_resolved(resolved);
             self.pieces.raise(start, resolved);
         }
@@ -204,13 +215,14 @@ impl FeedMachine {
         let Some(leader) = state.leader().cloned() else {
             return Ok(());
         };
+
         let interruption = on_error_event(error, &leader)?;
-        let must_split = interruption.cause == FeedCause::RegionNotFound
-            && state
-                .failures
-                .not_found
-                .add(&leader, &self.scope, self.now)?;
-        let preparation = must_split.then_some(Preparation::Split(leader.region.id));
+        let mut preparation = None;
+        if interruption.cause == FeedCause::RegionNotFound {
+            let not_found = &mut state.failures.not_found;
+            let must_split = not_found.add(&leader, &self.scope, self.now)?;
+            preparation = must_split.then_some(Preparation::Split(leader.region.id));
+        }
         self.retry(start, interruption, preparation);
         Ok(())
     }

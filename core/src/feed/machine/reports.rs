@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::feed::FeedMachine;
 use super::stalls::STALL_MAX;
-use super::state::{FeedStep, PieceState, REPORT_INTERVAL};
+use super::state::{FeedStep, LagSample, PieceState, REPORT_INTERVAL};
 use crate::base::{Error, Timestamp};
 use crate::feed::pieces::Piece;
 use crate::feed::rows::ScanPhase;
@@ -13,31 +13,53 @@ use crate::telemetry::event::Event;
 use crate::telemetry::metrics::FeedMeasure;
 
 /// The cause in [`Event::FeedBehind`], and the advice.
-type Diagnosis = (&'static str, String);
+pub(super) struct Diagnosis {
+    cause: &'static str,
+    advice: String,
+}
+
+impl Diagnosis {
+    pub(super) fn new(cause: &'static str, advice: impl Into<String>) -> Self {
+        Diagnosis {
+            cause,
+            advice: advice.into(),
+        }
+    }
+}
 
 impl FeedMachine {
+    /// Reports a feed that a lock blocks, or whose lag has not fallen in the last interval.
     pub(super) fn check_lag(&mut self) {
         let waited = self.now.since(self.advanced_at);
-        if waited >= REPORT_INTERVAL && self.now >= self.reports.next_blocked {
-            self.report_blocked(waited);
+        if waited >= REPORT_INTERVAL
+            && self.now >= self.reports.next_blocked
+            && let Some(event) = self.blocked_event(waited)
+        {
+            self.steps.push_back(FeedStep::Report(event));
+            self.reports.next_blocked = self.now + REPORT_INTERVAL;
         }
+
         let lag = self.age_of(self.held.taken());
-        let (at, before) = *self.reports.last_lag.get_or_insert((self.now, lag));
-        if self.now.since(at) < REPORT_INTERVAL {
-            return;
-        } else if lag < REPORT_INTERVAL {
-            // The next time that it is behind, it is reported at once.
-            self.reports.last_lag = Some((at, Duration::ZERO));
+        let current = LagSample { at: self.now, lag };
+        let last = self.reports.last_lag.get_or_insert(current);
+        if self.now.since(last.at) < REPORT_INTERVAL {
             return;
         }
-        self.reports.last_lag = Some((self.now, lag));
-        if lag >= before {
+        if lag < REPORT_INTERVAL {
+            // The next time that the feed is behind, it is reported at once.
+            last.lag = Duration::ZERO;
+            return;
+        }
+        let is_catching_up = lag < last.lag;
+        *last = current;
+        if !is_catching_up {
             self.report(self.diagnose());
         }
     }
 
-    pub(super) fn report(&mut self, (cause, advice): Diagnosis) {
-        let (range, lag) = (self.scope.range.clone(), self.age_of(self.held.taken()));
+    pub(super) fn report(&mut self, Diagnosis { cause, advice }: Diagnosis) {
+        let range = self.scope.range.clone();
+        let lag = self.age_of(self.held.taken());
         self.steps.extend([
             FeedStep::Report(Event::FeedBehind {
                 range,
@@ -53,20 +75,20 @@ impl FeedMachine {
         Duration::from_millis(self.present.physical_ms().saturating_sub(ts.physical_ms()))
     }
 
-    fn report_blocked(&mut self, waited: Duration) -> Option<()> {
+    /// The report of the piece that blocks the feed, if a round has checked its locks.
+    fn blocked_event(&self, waited: Duration) -> Option<Event> {
         let found = self.locks.as_ref()?;
         let piece = self
             .pieces
             .iter()
             .find(|it| self.stalled_at(it) == Some(found.least))?;
-        let (region, lock) = (piece.state.leader()?.region.id, found.blocking());
-        self.steps.push_back(FeedStep::Report(Event::FeedBlocked {
+        let region = piece.state.leader()?.region.id;
+        let lock = found.blocking();
+        Some(Event::FeedBlocked {
             region: lock.map_or(region, |lock| lock.region),
             lock: lock.map(|lock| (lock.key.clone(), lock.start_ts)),
             waited,
-        }));
-        self.reports.next_blocked = self.now + REPORT_INTERVAL;
-        Some(())
+        })
     }
 
     fn diagnose(&self) -> Diagnosis {
@@ -75,96 +97,105 @@ impl FeedMachine {
         if least.is_none() && self.held.has_batch() {
             let advice = "the application takes the batches too slowly; speed it up, or divide \
                           the range among several feeds";
-            return ("consumer", advice.to_owned());
-        } else if least.is_none() && self.held.uses_disk() || self.held.has_backpressure() {
-            return (
+            return Diagnosis::new("consumer", advice);
+        }
+        if (least.is_none() && self.held.uses_disk()) || self.held.has_backpressure() {
+            return Diagnosis::new(
                 "disk",
-                "the disk for the backlog is too slow; use a faster one".to_owned(),
+                "the disk for the backlog is too slow; use a faster one",
             );
         }
-        let mut last = self
+
+        let mut slowest = self
             .pieces
             .iter()
             .filter(|piece| Some(piece.resolved()) == least);
-        last.find_map(|piece| self.fault_of(piece)).unwrap_or_else(|| {
-            let advice = if self.held.horizon() < Timestamp::MAX || self.disk_retry_at.is_some() {
-                "the backlog exceeds the feed's limits, so it is read again and again; let the \
-                 feed spill to a working disk with room, or give it more memory"
-            } else {
-                "the stores are still sending the backlog; if this lasts, check the network and \
-                 their `cdc.incremental-scan-speed-limit`"
-            };
-            ("backlog", advice.to_owned())
-        })
+        if let Some(diagnosis) = slowest.find_map(|piece| self.diagnose_piece(piece)) {
+            return diagnosis;
+        }
+
+        let advice = if self.held.horizon() < Timestamp::MAX || self.disk_retry_at.is_some() {
+            "the backlog exceeds the feed's limits, so it is read again and again; let the \
+             feed spill to a working disk with room, or give it more memory"
+        } else {
+            "the stores are still sending the backlog; if this lasts, check the network and \
+             their `cdc.incremental-scan-speed-limit`"
+        };
+        Diagnosis::new("backlog", advice)
     }
 
-    /// `None` if the piece is receiving its rows, or waits for the scans of others.
-    fn fault_of(&self, piece: &Piece<PieceState>) -> Option<Diagnosis> {
+    /// The cause of a piece's lag; `None` if the piece is receiving its rows, or waits for the
+    /// scans of others.
+    fn diagnose_piece(&self, piece: &Piece<PieceState>) -> Option<Diagnosis> {
         let Some(leader) = piece.state.leader() else {
-            return Some(fault_before_registration(piece));
+            return Some(diagnose_unregistered(piece));
         };
-        let (registration, stream) = (
-            piece.state.registration()?,
-            self.streams.get(&leader.store)?,
-        );
-        let (store, region) = (&leader.endpoint, leader.region.id);
-        let is_silent = piece.state.failures.scans > 0
+        let registration = piece.state.registration()?;
+        let stream = self.streams.get(&leader.store)?;
+        let store = &leader.endpoint;
+        let region = leader.region.id;
+        let is_silent = piece.state.failures.wasted_scans > 0
             || self.now.since(registration.last_message_at) >= STALL_MAX;
+
         Some(match registration.rows.phase {
             ScanPhase::Scanning if stream.scan_silence(self.now) < 2 * STALL_MAX => {
-                // It is probably about to be refused once more.
+                // The registration is probably about to be refused once more.
                 let is_refused =
                     !registration.has_rows && piece.state.failures.backoff.failures() > 0;
-                is_refused.then(|| fault_before_registration(piece))?
+                if !is_refused {
+                    return None;
+                }
+                diagnose_unregistered(piece)
             }
-            ScanPhase::Scanning => (
+            ScanPhase::Scanning => Diagnosis::new(
                 "store",
                 format!(
                     "{store} does not scan region {region}; check its load and its other subscribers"
                 ),
             ),
-            ScanPhase::Checking => ("pd", "the GC safe point can't be read; check PD".to_owned()),
-            ScanPhase::Live if is_silent => (
+            ScanPhase::Checking => {
+                Diagnosis::new("pd", "the GC safe point can't be read; check PD")
+            }
+            ScanPhase::Live if is_silent => Diagnosis::new(
                 "store",
                 format!(
                     "no resolved timestamp of region {region} arrives from {store}; check the network, \
-                 the region's quorum and the store's `cdc.sink-memory-quota`"
+                     the region's quorum and the store's `cdc.sink-memory-quota`"
                 ),
             ),
-            ScanPhase::Live => self
-                .stalled_at(piece)
-                .map(|_| self.fault_of_stall(region))?,
+            ScanPhase::Live if self.stalled_at(piece).is_some() => self.diagnose_stall(region),
+            ScanPhase::Live => return None,
         })
     }
 
-    fn fault_of_stall(&self, region: u64) -> Diagnosis {
+    fn diagnose_stall(&self, region: u64) -> Diagnosis {
         match self.locks.as_ref().map(|found| found.blocking()) {
-            Some(Some(lock)) => (
+            Some(Some(lock)) => Diagnosis::new(
                 "lock",
                 format!(
                     "transaction {} has locked the key {} in region {}; commit it or roll it back",
                     lock.start_ts, lock.key, lock.region
                 ),
             ),
-            Some(None) => (
+            Some(None) => Diagnosis::new(
                 "lock",
                 format!(
                     "the leader of region {region} tracks a lock that is gone; if this lasts, transfer \
-                 the region's leader"
+                     the region's leader"
                 ),
             ),
-            None => (
+            None => Diagnosis::new(
                 "pd",
                 format!(
                     "the resolved timestamp of region {region} does not rise, and its locks can't be \
-                 checked; check PD, and then the stores"
+                     checked; check PD, and then the stores"
                 ),
             ),
         }
     }
 }
 
-fn fault_before_registration(piece: &Piece<PieceState>) -> Diagnosis {
+fn diagnose_unregistered(piece: &Piece<PieceState>) -> Diagnosis {
     use FeedCause::{Congested, ServerIsBusy, Silence, Stall, StreamEnded};
     let error = piece.state.failures.backoff.last_cause();
     let is_of_store = error.is_some_and(is_store_unreachable);
@@ -178,7 +209,7 @@ fn fault_before_registration(piece: &Piece<PieceState>) -> Diagnosis {
         _ => ("region", "check PD, and that the region has a leader"),
     };
     let start = piece.range().start();
-    (
+    Diagnosis::new(
         cause,
         format!("the region of the key {start} is not available: {error}; {remedy}"),
     )

@@ -22,11 +22,15 @@ impl FeedMachine {
             .pieces
             .iter()
             .filter_map(|piece| self.stalled_at(piece));
-        let least = stalled.min();
-        let Some(least) = least.filter(|_| self.next_round != Instant::FAR_FUTURE) else {
+        let Some(least) = stalled.min() else {
             return;
         };
-        // The interval is for the same locks.
+        let is_round_running = self.next_round == Instant::FAR_FUTURE;
+        if is_round_running {
+            return;
+        }
+
+        // The interval applies only to rounds for the same locks.
         let is_new = self.locks.take_if(|it| it.least < least).is_some();
         if is_new || self.now >= self.next_round {
             let pieces = self
@@ -51,7 +55,9 @@ impl FeedMachine {
         found: Result<LockFindings>,
         now: Instant,
     ) {
-        (self.now, self.next_round, self.locks) = (now, now + STALL_MAX, None);
+        self.now = now;
+        self.next_round = now + STALL_MAX;
+        self.locks = None;
         let found = match found {
             Ok(found) => found,
             Err(error) if error.is_temporary() || error == Error::Closed => {
@@ -64,6 +70,7 @@ impl FeedMachine {
                 return self.on_error(Error::Unavailable(Box::new(failed)));
             }
         };
+
         // A store sends the least resolved timestamp of several regions, so the lock of one piece
         // also explains the others.
         for piece in &round.pieces {
@@ -75,6 +82,7 @@ impl FeedMachine {
                 self.on_unexplained(piece, found.at);
             }
         }
+
         let interval = if found.holders.is_empty() {
             let failures = round.pieces.iter().map(|piece| piece.failed_remedies).min();
             STALL_MAX * failures.unwrap_or(0).saturating_sub(1)
@@ -84,23 +92,28 @@ impl FeedMachine {
         };
         self.next_round = now + interval.clamp(STALL_MAX, ROUND_INTERVAL_MAX);
         self.locks = Some(found);
-        self.settle();
+        self.after_input();
     }
 
     /// The resolved timestamp of a piece, if that stands still.
     pub(super) fn stalled_at(&self, piece: &Piece<PieceState>) -> Option<Timestamp> {
         let registration = piece.state.registration()?;
-        // Without messages it is silent instead.
-        let stall = registration.last_message_at.since(piece.state.advanced.1);
+        // The time since the last message counts as silence, not as a stall.
+        let stall = registration
+            .last_message_at
+            .since(piece.state.advanced.arrived_at);
         let is_needed = piece.resolved() < self.held.horizon();
         let resolved = registration.rows.resolved;
         (!resolved.is_zero() && is_needed && stall >= STALL_MAX).then_some(resolved)
     }
 
     fn stall_of(&self, piece: &Piece<PieceState>) -> Option<StalledPiece> {
-        let (resolved, registration) = (self.stalled_at(piece)?, piece.state.registration()?);
+        let resolved = self.stalled_at(piece)?;
+        let registration = piece.state.registration()?;
         let range = self.scope.locks_in(&registration.leader);
         let mut suspects = registration.rows.suspects();
+        // After a remedy, the resolved timestamp is the start of the missing lock. If the range has
+        // only one key, that identifies the lock.
         if piece.state.remedies.has_begun() && range.end() == Some(&range.start().next()) {
             suspects.insert(resolved, [range.start().clone()].into());
         }
@@ -115,26 +128,35 @@ impl FeedMachine {
         })
     }
 
-    /// A round has found no lock that holds a piece back at the timestamp `at`. Returns the remedy
-    /// that it has begun, if one was due.
-    fn on_unexplained(&mut self, stalled: &StalledPiece, at: Timestamp) -> Option<LockRemedy> {
-        let (state, resolved) = (
-            &mut self.pieces.get_mut(&stalled.piece)?.state,
-            stalled.resolved,
-        );
-        let needed = state.remedies.rounds_needed(resolved);
-        let registration = state.registration_mut();
-        let registration = registration
-            .filter(|it| (it.serial, it.rows.resolved) == (stalled.serial, resolved))?;
-        let (leader, (rounds, last_at)) = (registration.leader.clone(), registration.unexplained);
-        // On a slow link, the commit or the rollback may still be on its way.
-        let activity = self.streams.get(&leader.store)?.activity;
-        if !activity.has_passed(last_at, self.now) {
-            return None;
+    /// Counts a round at the timestamp `at` that has found no lock to explain the stall of a piece.
+    /// Begins the next remedy if one is due.
+    fn on_unexplained(&mut self, stalled: &StalledPiece, at: Timestamp) {
+        let Some(Piece { state, .. }) = self.pieces.get_mut(&stalled.piece) else {
+            return;
+        };
+        let resolved = stalled.resolved;
+        let rounds_needed = state.remedies.rounds_needed(resolved);
+        let Some(registration) = state.registration_mut() else {
+            return;
+        };
+        // During the round, the piece may have advanced or been registered again.
+        if registration.serial != stalled.serial || registration.rows.resolved != resolved {
+            return;
         }
-        registration.unexplained = (rounds + 1, at);
-        if rounds + 1 < needed {
-            return None;
+        let leader = registration.leader.clone();
+        let Some(stream) = self.streams.get(&leader.store) else {
+            return;
+        };
+
+        // On a slow link, the commit or the rollback may still be in flight.
+        let rounds = &mut registration.unexplained;
+        if !stream.activity.has_passed(rounds.last_at, self.now) {
+            return;
+        }
+        rounds.count += 1;
+        rounds.last_at = at;
+        if rounds.count < rounds_needed {
+            return;
         }
 
         let key = leader.range.start().next();
@@ -142,21 +164,17 @@ impl FeedMachine {
         let remedy = state
             .remedies
             .next(resolved, can_split.then_some(leader.region.ver), at);
-        let (region, store) = (leader.region.id, leader.store);
         let split = Preparation::SplitForLock {
-            region,
-            store,
+            region: leader.region.id,
+            store: leader.store,
             key,
             resolved,
         };
+
         let message = "its resolved timestamp does not rise, and it has no lock";
-        let cause = Interruption::at(&leader, FeedCause::Stall, message);
+        let interruption = Interruption::at(&leader, FeedCause::Stall, message);
         self.deregister(&stalled.piece);
-        self.retry(
-            &stalled.piece,
-            cause,
-            (remedy == LockRemedy::Split).then_some(split),
-        );
-        Some(remedy)
+        let preparation = (remedy == LockRemedy::Split).then_some(split);
+        self.retry(&stalled.piece, interruption, preparation);
     }
 }

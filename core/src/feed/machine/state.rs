@@ -21,6 +21,10 @@ use crate::telemetry::metrics::FeedMeasure;
 pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// The longest backoff before a piece is scanned again.
 const RESCAN_DELAY_MAX: Duration = Duration::from_secs(60);
+/// The number of wasted scans from which the next scan is delayed, at first by one second.
+const WASTED_SCANS_BEFORE_DELAY: u32 = 4;
+/// The number of doublings that takes the delay beyond [`RESCAN_DELAY_MAX`].
+const RESCAN_DOUBLINGS_MAX: u32 = 6;
 
 /// Work for the task of a feed.
 #[derive(Debug)]
@@ -45,7 +49,7 @@ pub(in crate::feed) enum FeedStep {
 pub(in crate::feed) struct LocateJob {
     pub(super) serial: u64,
     pub(in crate::feed) range: KeyRange,
-    /// The backoff before it.
+    /// The backoff before the lookup.
     pub(in crate::feed) delay: Duration,
     pub(in crate::feed) preparation: Option<Preparation>,
 }
@@ -80,7 +84,7 @@ pub(in crate::feed) struct StalledPiece {
     pub(super) piece: Key,
     pub(super) serial: u64,
     pub(in crate::feed) region: u64,
-    /// The keys whose locks can cause that.
+    /// The keys whose locks can cause the stall.
     pub(in crate::feed) range: KeyRange,
     pub(in crate::feed) resolved: Timestamp,
     /// The locks that may be missing: the keys of each transaction.
@@ -94,7 +98,7 @@ pub(in crate::feed) struct LockRound {
     pub(in crate::feed) pieces: Vec<StalledPiece>,
     /// The least resolved timestamp of the pieces.
     pub(in crate::feed) least: Timestamp,
-    /// The result of the last round. It holds while all its holders are open.
+    /// The result of the last round. It applies while all its holders are open.
     pub(in crate::feed) known: Option<LockFindings>,
 }
 
@@ -122,8 +126,15 @@ impl LockFindings {
 pub(super) struct ReportTimes {
     pub(super) next_blocked: Instant,
     pub(super) next_disk: Instant,
-    /// The time of the last comparison, and the lag then.
-    pub(super) last_lag: Option<(Instant, Duration)>,
+    /// The lag at the last comparison.
+    pub(super) last_lag: Option<LagSample>,
+}
+
+/// The lag of a feed at one time.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LagSample {
+    pub(super) at: Instant,
+    pub(super) lag: Duration,
 }
 
 /// The oldest lock that a round has found.
@@ -132,7 +143,7 @@ pub(in crate::feed) struct BlockingLock {
     pub(in crate::feed) start_ts: Timestamp,
     pub(in crate::feed) region: u64,
     pub(in crate::feed) key: Key,
-    /// Whether its transaction goes on. Otherwise the round has removed the lock.
+    /// Whether its transaction is still open. Otherwise the round has removed the lock.
     pub(in crate::feed) is_open: bool,
 }
 
@@ -144,8 +155,15 @@ pub(super) struct PieceState {
     pub(super) failures: PieceFailures,
     /// The highest resolved timestamp of its registrations, and the time of its arrival. A lock
     /// must be noticed even if no registration lasts long.
-    pub(super) advanced: (Timestamp, Instant),
+    pub(super) advanced: ResolvedMark,
     pub(super) remedies: RemedyHistory,
+}
+
+/// A resolved timestamp, and the time of its arrival.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ResolvedMark {
+    pub(super) ts: Timestamp,
+    pub(super) arrived_at: Instant,
 }
 
 #[derive(Debug)]
@@ -162,15 +180,18 @@ pub(super) enum PieceStage {
 pub(super) struct PieceFailures {
     pub(super) backoff: Backoffer,
     pub(super) not_found: NotFoundCount,
-    /// The registrations for which a store has scanned in vain.
-    pub(super) scans: u32,
+    /// The number of registrations that have received rows, but no resolved timestamp.
+    pub(super) wasted_scans: u32,
 }
 
 impl PieceFailures {
-    /// The least backoff after such a scan. A store that ends one after the other is overloaded.
+    /// The least backoff after a wasted scan. A store that keeps ending registrations is
+    /// overloaded.
     pub(super) fn rescan_delay(&self) -> Duration {
-        match self.scans.checked_sub(4) {
-            Some(doublings) => Duration::from_secs(1 << doublings.min(6)).min(RESCAN_DELAY_MAX),
+        match self.wasted_scans.checked_sub(WASTED_SCANS_BEFORE_DELAY) {
+            Some(doublings) => {
+                Duration::from_secs(1 << doublings.min(RESCAN_DOUBLINGS_MAX)).min(RESCAN_DELAY_MAX)
+            }
             None => Duration::ZERO,
         }
     }
@@ -188,14 +209,31 @@ pub(super) struct Registration {
     /// The time since then in which its stream has had other resolved timestamps.
     pub(super) left_out: Duration,
     pub(super) has_rows: bool,
-    /// The rounds that have found no lock to explain its resolved timestamp, and the time of the
-    /// last.
-    pub(super) unexplained: (u32, Timestamp),
+    pub(super) unexplained: UnexplainedRounds,
+}
+
+/// The rounds that have found no lock to explain the resolved timestamp of a registration.
+#[derive(Debug, Default)]
+pub(super) struct UnexplainedRounds {
+    pub(super) count: u32,
+    /// The timestamp of the last round.
+    pub(super) last_at: Timestamp,
 }
 
 impl Registration {
     pub(super) fn id(&self) -> RegistrationId {
-        (self.leader.region.id, self.request_id)
+        RegistrationId::new(self.leader.region.id, self.request_id)
+    }
+
+    /// Whether the store has sent rows, but no resolved timestamp that completes them.
+    pub(super) fn is_scan_wasted(&self) -> bool {
+        self.has_rows && self.rows.resolved.is_zero()
+    }
+
+    /// Records the arrival of a resolved timestamp, or the end of the scan.
+    pub(super) fn reset_silence(&mut self, now: Instant) {
+        self.last_message_at = now;
+        self.left_out = Duration::ZERO;
     }
 }
 

@@ -51,7 +51,7 @@ impl Script {
         let codec = KeyCodec::new(KeyMode::Txn, None);
         let mut scope = FeedScope::new(KeyRange::from("b".."h"), codec, 1).unwrap();
         scope.old_values = true;
-        let (now, backoff) = (Instant::ZERO, (NonZeroU32::MIN, Random::new(1)));
+        let now = Instant::ZERO;
         let leaders = regions.clone();
         let limits = FeedLimits {
             memory: max_bytes,
@@ -59,7 +59,15 @@ impl Script {
             disk: None,
         };
         let mut script = Script {
-            feed: FeedMachine::new(scope, START.into(), leaders, limits, backoff, now),
+            feed: FeedMachine::new(
+                scope,
+                START.into(),
+                leaders,
+                limits,
+                NonZeroU32::MIN,
+                Random::new(1),
+                now,
+            ),
             now,
             activity: StreamActivity::new(now),
             regions,
@@ -68,12 +76,12 @@ impl Script {
             checks: Vec::new(),
             output: Vec::new(),
         };
-        script.settle();
+        script.drain();
         script
     }
 
     /// Takes all batches and steps.
-    fn settle(&mut self) {
+    fn drain(&mut self) {
         while let Poll::Ready(Some(next)) = self.feed.poll_batch() {
             let Ok(batch) = next.inspect_err(|error| self.output.push(name_of(error))) else {
                 continue;
@@ -82,7 +90,9 @@ impl Script {
                 let text = |value: &[u8]| String::from_utf8_lossy(value).into_owned();
                 let value = change.value.as_deref().map_or("-".into(), text);
                 let old = change.old_value.map(|it| format!("<{}", text(&it)));
-                let (key, ts, old) = (change.key, change.commit_ts, old.unwrap_or_default());
+                let key = change.key;
+                let ts = change.commit_ts;
+                let old = old.unwrap_or_default();
                 self.output.push(format!("{key}={value}{old}@{ts}"));
             }
             self.output.push(format!("|{}", batch.checkpoint));
@@ -130,9 +140,9 @@ impl Script {
                 "to" => target = Some(number(1) as usize),
                 "resolved" => {
                     let resolved_ts = Some(ResolvedTs {
-                        regions: vec![id.0],
+                        regions: vec![to.region_id],
                         ts: number(1),
-                        request_id: id.1,
+                        request_id: to.request_id,
                     });
                     let events = Vec::new();
                     let message = ChangeDataEvent {
@@ -151,12 +161,17 @@ impl Script {
                 }
                 "checked" | "too-old" => {
                     for job in std::mem::take(&mut self.checks) {
-                        let (start_ts, safe_point) = (job.from, job.from.next());
+                        let start_ts = job.from;
+                        let safe_point = job.from.next();
                         let too_old = Error::SnapshotTooOld {
                             start_ts,
                             safe_point,
                         };
-                        let result = (words[0] == "checked").then_some(()).ok_or(too_old);
+                        let result = if words[0] == "checked" {
+                            Ok(())
+                        } else {
+                            Err(too_old)
+                        };
                         self.feed.on_checked(job, result, self.now);
                     }
                 }
@@ -170,7 +185,7 @@ impl Script {
                     self.send(id, event::Event::Entries(Entries { entries }));
                 }
             }
-            self.settle();
+            self.drain();
         }
         std::mem::take(&mut self.output).join(" ")
     }
@@ -215,7 +230,7 @@ fn check(max_bytes: usize, table: &[(&str, &str, &str)]) {
 }
 
 #[test]
-fn rows_become_changes_by_these_rules() {
+fn committed_rows_are_delivered_in_order_once_they_are_resolved() {
     #[rustfmt::skip]
     check(1 << 20, &[
         ("keys outside the range and unknown rows are ignored",
@@ -264,7 +279,7 @@ fn rows_become_changes_by_these_rules() {
 }
 
 #[test]
-fn memory_is_freed_by_these_rules() {
+fn a_full_feed_drops_prewrites_and_then_its_newest_changes() {
     // Room for four changes or prewrites.
     #[rustfmt::skip]
     check(1_600, &[
@@ -307,7 +322,7 @@ fn silence_ends_a_registration_or_its_stream() {
 }
 
 #[test]
-fn a_stream_is_left_if_it_only_refuses() {
+fn a_stream_is_closed_if_the_store_refuses_all_registrations() {
     #[rustfmt::skip]
     check(1 << 20, &[
         ("after 5 s", "wait 5; error; located; wait 0", "close"),
@@ -318,7 +333,7 @@ fn a_stream_is_left_if_it_only_refuses() {
 }
 
 #[test]
-fn the_least_piece_decides_across_splits_and_merges() {
+fn the_checkpoint_is_the_least_resolved_timestamp_across_a_merge() {
     let halves = vec![region(7, 2, "a", "d"), region(8, 2, "d", "k")];
     let mut script = Script::new(halves.clone(), 1 << 20);
     let inputs = "to 0; initialized; committed c=1 11 25; resolved 30; to 1; initialized; checked";
@@ -337,7 +352,7 @@ fn the_least_piece_decides_across_splits_and_merges() {
 }
 
 #[test]
-fn no_region_beside_the_range_is_registered() {
+fn no_region_outside_the_range_is_registered() {
     let regions = [(1, "a", "b"), (2, "b", "h"), (3, "h", "k")];
     let regions = regions.map(|(id, start, end)| region(id, 1, start, end));
     let script = Script::new(regions.into(), 1 << 20);
@@ -381,7 +396,7 @@ fn each_error_has_its_backoff_or_ends_the_feed() {
     ] {
         let mut script = Script::new(vec![region(7, 1, "a", "k")], 1 << 20);
         script.send((7, 1), event::Event::Error(error.clone()));
-        script.settle();
+        script.drain();
         assert_eq!(script.output.join(" "), expected, "{error:?}");
         let delay = script.lookups.first().map_or(0, |it| it.delay.as_millis());
         let allowed = least_delay_ms..=2 * least_delay_ms;

@@ -16,9 +16,18 @@ pub(in crate::feed) const TICK: Duration = Duration::from_secs(1);
 /// quorum sends none, and no error. Nor does an overloaded store, which a new scan only loads more.
 /// So from the third scan on, the time doubles up to 80 s.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
+const SILENCE_DOUBLINGS_MAX: u32 = 3;
 /// The same for scans, which wait for those of other subscribers. It doubles each time, up to
 /// 32 minutes.
 const SCAN_SILENCE_MAX: Duration = Duration::from_secs(60);
+const SCAN_SILENCE_DOUBLINGS_MAX: u32 = 5;
+
+/// A piece whose registration has been silent for too long.
+struct SilentPiece {
+    start: Key,
+    silence: Duration,
+    is_scanning: bool,
+}
 
 impl FeedMachine {
     /// Takes the activity of the stream to a store, before each tick.
@@ -31,29 +40,37 @@ impl FeedMachine {
 
     /// Checks all timeouts. `present` is an estimate of PD's clock.
     pub(in crate::feed) fn on_tick(&mut self, present: Timestamp, now: Instant) {
-        (self.now, self.present) = (now, present);
-        // Only now: on the same stream, a store sees a deregistration before the next registration.
+        self.now = now;
+        self.present = present;
+
+        self.close_unused_streams();
+        self.leave_refusing_streams();
+        self.check_lag();
+        if self.held.has_backpressure() {
+            // The streams are not read, so they would seem silent.
+            self.on_backpressure_tick();
+        } else {
+            self.check_silence();
+        }
+        self.check_stalls();
+        self.after_input();
+    }
+
+    /// Closes the streams without pieces. This waits for a tick, so that a retry can use the same
+    /// stream: there, the store sees the deregistration before the next registration.
+    fn close_unused_streams(&mut self) {
         let unused = self
             .streams
             .iter()
-            .filter(|it| it.1.pieces().next().is_none());
+            .filter(|(_, stream)| stream.pieces().next().is_none());
         for store in Vec::from_iter(unused.map(|(store, _)| *store)) {
             self.streams.remove(&store);
             self.steps.push_back(FeedStep::Close(store));
         }
-        self.leave_refusing_streams();
-        self.check_lag();
-        match self.held.has_backpressure() {
-            // The streams are not read, so they seem silent.
-            true => self.on_backpressure_tick(),
-            false => self.check_silence(),
-        }
-        self.check_stalls();
-        self.settle();
     }
 
-    /// Leaves the streams that get only errors, unless a registration has lasted for a tick. That one
-    /// is probably queued at the right store, and would lose its turn on a new stream.
+    /// Leaves the streams that get only errors, unless a registration has lasted for a tick. That
+    /// registration is probably queued at the right store, and would lose its turn on a new stream.
     fn leave_refusing_streams(&mut self) {
         let refusing = self.streams.iter().filter(|(_, stream)| {
             stream.activity.keeps_refusing() && stream.longest_scan(self.now) < TICK
@@ -78,53 +95,61 @@ impl FeedMachine {
                 registration.left_out += TICK;
             }
         }
+
         let silent = Vec::from_iter(self.pieces.iter().filter_map(|it| self.silence_of(it)));
-        self.slow_scans += u32::from(silent.iter().any(|(.., is_scan)| *is_scan));
-        for (start, silence, _) in silent {
-            self.on_silent(&start, silence);
+        if silent.iter().any(|piece| piece.is_scanning) {
+            self.slow_scans += 1;
+        }
+        for piece in silent {
+            self.on_silent(&piece.start, piece.silence);
         }
     }
 
-    /// If a piece has been silent for too long: its start, that time, and whether it is in its
-    /// scan. Messages queue behind the rows of all registrations, so the time for those does not
-    /// count.
-    fn silence_of(&self, piece: &Piece<PieceState>) -> Option<(Key, Duration, bool)> {
+    /// The silence of a piece, if it has reached its limit. Messages queue behind the rows of all
+    /// registrations, so the time in which rows arrive does not count.
+    fn silence_of(&self, piece: &Piece<PieceState>) -> Option<SilentPiece> {
         let registration = piece.state.registration()?;
         let stream = self.streams.get(&registration.leader.store)?;
-        let is_scan = registration.rows.phase == ScanPhase::Scanning;
-        let (silence, limit) = match is_scan {
-            true if stream.activity.is_saturated(self.now) => return None,
-            true => (
-                stream.scan_silence(self.now),
-                SCAN_SILENCE_MAX * (1 << self.slow_scans.min(5)),
-            ),
-            false => {
-                let silence = stream.activity.silence(self.now).max(registration.left_out);
-                let doublings = piece.state.failures.scans.saturating_sub(1).min(3);
-                (silence, SILENCE_MAX * (1 << doublings))
-            }
+        let is_scanning = registration.rows.phase == ScanPhase::Scanning;
+        if is_scanning && stream.activity.is_saturated(self.now) {
+            return None;
+        }
+
+        let (silence, limit) = if is_scanning {
+            let silence = stream.scan_silence(self.now);
+            let doublings = self.slow_scans.min(SCAN_SILENCE_DOUBLINGS_MAX);
+            (silence, SCAN_SILENCE_MAX * (1 << doublings))
+        } else {
+            let silence = stream.activity.silence(self.now).max(registration.left_out);
+            let wasted_scans = piece.state.failures.wasted_scans;
+            let doublings = wasted_scans.saturating_sub(1).min(SILENCE_DOUBLINGS_MAX);
+            (silence, SILENCE_MAX * (1 << doublings))
         };
-        (silence >= limit).then(|| (piece.range().start().clone(), silence, is_scan))
+        (silence >= limit).then(|| SilentPiece {
+            start: piece.range().start().clone(),
+            silence,
+            is_scanning,
+        })
     }
 
     fn on_silent(&mut self, start: &Key, silence: Duration) {
         let Some(state) = self.pieces.get_mut(start).map(|piece| &mut piece.state) else {
             return;
         };
-        // Also if its stream has just been dropped for another piece.
-        let (_, kind) = FeedCause::Silence.spec();
+        // The silence counts against the backoff budget, even if the stream has just been dropped
+        // for another piece.
+        let kind = FeedCause::Silence.backoff_kind();
         state.failures.backoff.slept(kind, silence);
         let Some(leader) = state.leader() else {
             return;
         };
+
         let message = format!(
             "it has sent no resolved timestamp for {} s",
             silence.as_secs()
         );
-        let (store, silent) = (
-            leader.store,
-            Interruption::at(leader, FeedCause::Silence, &message),
-        );
+        let store = leader.store;
+        let silent = Interruption::at(leader, FeedCause::Silence, &message);
         let stream = self.streams.get(&store);
         if stream.is_some_and(|stream| stream.activity.silence(self.now) >= SILENCE_MAX) {
             return self.drop_stream(store, &silent);

@@ -8,11 +8,13 @@ use prost::encoding::{decode_varint, encode_varint};
 
 use crate::feed::change::{ChangeId, RowValues};
 
-pub(super) fn append(chunk: &mut Vec<u8>, (id, values): &(ChangeId, RowValues)) {
-    encode_varint(id.0.as_u64(), chunk);
-    encode_varint(id.1.as_u64(), chunk);
+/// Appends a change. Each field of bytes begins with its length plus one, or with 0 if it is
+/// absent.
+pub(super) fn append(chunk: &mut Vec<u8>, id: &ChangeId, values: &RowValues) {
+    encode_varint(id.commit_ts.as_u64(), chunk);
+    encode_varint(id.start_ts.as_u64(), chunk);
     for field in [
-        Some(&*id.2),
+        Some(&*id.key),
         values.value.as_deref(),
         values.old_value.as_deref(),
     ] {
@@ -23,11 +25,16 @@ pub(super) fn append(chunk: &mut Vec<u8>, (id, values): &(ChangeId, RowValues)) 
 
 /// Returns `None` if the chunk is malformed.
 pub(super) fn decode(mut chunk: &[u8]) -> Option<Vec<(ChangeId, RowValues)>> {
-    let (rest, mut changes) = (&mut chunk, Vec::new());
+    let rest = &mut chunk;
+    let mut changes = Vec::new();
     while !rest.is_empty() {
-        let (commit_ts, start_ts) = (decode_varint(rest).ok()?, decode_varint(rest).ok()?);
-        let id = (commit_ts.into(), start_ts.into(), take_field(rest)??);
-        let (value, old_value) = (take_field(rest)?, take_field(rest)?);
+        let id = ChangeId {
+            commit_ts: decode_varint(rest).ok()?.into(),
+            start_ts: decode_varint(rest).ok()?.into(),
+            key: take_field(rest)??,
+        };
+        let value = take_field(rest)?;
+        let old_value = take_field(rest)?;
         changes.push((id, RowValues { value, old_value }));
     }
     Some(changes)

@@ -27,11 +27,11 @@ pub(in crate::feed) struct SpillIndex {
     space: FileSpace,
     stored: BTreeMap<ChunkId, StoredChunk>,
     pub(in crate::feed) stored_bytes: u64,
-    /// The encoding of each, and the memory of its changes. It stays until its write has succeeded.
-    unwritten: BTreeMap<ChunkId, (Bytes, usize)>,
+    /// The chunks whose write has not succeeded yet.
+    unwritten: BTreeMap<ChunkId, UnwrittenChunk>,
     unwritten_bytes: usize,
     last_serial: u64,
-    /// The changes from this commit timestamp on are not all kept. The owner takes it.
+    /// The lowest commit timestamp of a lost chunk, until the owner has lowered its horizon.
     pub(in crate::feed) lost_from: Option<Timestamp>,
     /// The first problem that has not been reported.
     pub(in crate::feed) problem: Option<String>,
@@ -44,6 +44,13 @@ struct StoredChunk {
     /// The memory of its changes once it is read.
     memory: usize,
     checksum: u64,
+}
+
+#[derive(Debug)]
+struct UnwrittenChunk {
+    data: Bytes,
+    /// The memory of its changes once it is decoded.
+    memory: usize,
 }
 
 impl SpillIndex {
@@ -64,10 +71,11 @@ impl SpillIndex {
 
     /// The lowest commit timestamp; `None` without chunks.
     pub(in crate::feed) fn first(&self) -> Option<Timestamp> {
-        earliest(self.stored.keys().next(), self.unwritten.keys().next()).map(|id| id.0)
+        earliest(self.stored.keys().next(), self.unwritten.keys().next()).map(|id| id.first_ts)
     }
 
-    /// Whether it takes changes. After a failure it does while it has some, and keeps the oldest.
+    /// Whether the index accepts changes. After a failure it does so only while it has chunks, and
+    /// it keeps the oldest changes.
     pub(in crate::feed) fn is_usable(&self) -> bool {
         self.space.limit() > 0 || self.first().is_some()
     }
@@ -77,33 +85,36 @@ impl SpillIndex {
         self.unwritten_bytes > self.portion
     }
 
-    /// Lifts the limit that failures have set. It must have no chunks, and no file.
+    /// Lifts the limit that failures have set. The feed must have no chunks, and no file.
     pub(in crate::feed) fn try_again(&mut self) {
         self.space = FileSpace::new(self.limit);
     }
 
-    /// Takes sorted changes.
+    /// Divides sorted changes into chunks, and queues them for writing.
     pub(in crate::feed) fn add(&mut self, changes: impl Iterator<Item = (ChangeId, RowValues)>) {
         let mut changes = changes.peekable();
-        while let Some(&((first, ..), _)) = changes.peek() {
-            let (mut data, mut memory) = (Vec::new(), 0);
+        while let Some((first, _)) = changes.peek() {
+            let first_ts = first.commit_ts;
+            let mut data = Vec::new();
+            let mut memory = 0;
             while memory <= self.portion / CHUNKS_PER_PORTION
-                && let Some(change) = changes.next()
+                && let Some((id, values)) = changes.next()
             {
-                memory += change.1.bytes(&change.0.2);
-                chunk::append(&mut data, &change);
+                memory += values.bytes(&id.key);
+                chunk::append(&mut data, &id, &values);
             }
+
             self.last_serial += 1;
             self.unwritten_bytes += data.len();
             let data = data.into_boxed_slice().into();
-            self.unwritten
-                .insert((first, self.last_serial), (data, memory));
+            let id = ChunkId::new(first_ts, self.last_serial);
+            self.unwritten.insert(id, UnwrittenChunk { data, memory });
         }
     }
 
     /// Drops the chunks that have no change below `commit_ts`.
     pub(in crate::feed) fn drop_from(&mut self, commit_ts: Timestamp) {
-        while let Some(last) = self.last().filter(|last| last.0 >= commit_ts) {
+        while let Some(last) = self.last().filter(|last| last.first_ts >= commit_ts) {
             self.remove_stored(last);
             self.remove_unwritten(last);
         }
@@ -116,49 +127,58 @@ impl SpillIndex {
         complete: Timestamp,
         room: Option<usize>,
     ) -> DiskJob {
-        let (mut transfers, mut written) = (Vec::new(), 0);
-        let mut from = (Timestamp::ZERO, 0);
-        while written <= self.portion / 2
-            && let Some((&id, (data, memory))) = self.unwritten.range(from..).next()
+        let mut transfers = self.next_writes();
+        // Reading more would cause more writes.
+        if !self.has_backpressure() {
+            transfers.extend(self.next_reads(complete, room));
+        }
+        DiskJob { transfers }
+    }
+
+    /// Allocates space for the oldest unwritten chunks.
+    fn next_writes(&mut self) -> Vec<ChunkTransfer> {
+        let mut writes = Vec::new();
+        let mut memory = 0;
+        let mut from = ChunkId::new(Timestamp::ZERO, 0);
+        while memory <= self.portion / 2
+            && let Some((&id, chunk)) = self.unwritten.range(from..).next()
         {
-            let (len, has_room) = (data.len(), self.stored.len() < CHUNKS_MAX);
-            if has_room && let Some(offset) = self.space.allocate(len as u64) {
-                (written, from) = (written + memory, (id.0, id.1 + 1));
-                let data = Some(data.clone());
-                transfers.push(ChunkTransfer {
+            let len = chunk.data.len();
+            if self.stored.len() < CHUNKS_MAX
+                && let Some(offset) = self.space.allocate(len as u64)
+            {
+                memory += chunk.memory;
+                from = ChunkId::new(id.first_ts, id.serial + 1);
+                writes.push(ChunkTransfer {
                     id,
                     offset,
                     len,
-                    data,
+                    data: Some(chunk.data.clone()),
                 });
             } else {
                 self.on_full();
             }
         }
-        // Reading more would cause more writes.
-        if !self.has_backpressure() {
-            transfers.extend(self.next_reads(complete, room));
-        }
-        DiskJob(transfers)
+        writes
     }
 
     fn next_reads(&self, complete: Timestamp, room: Option<usize>) -> Vec<ChunkTransfer> {
-        let (mut reads, mut memory) = (Vec::new(), 0);
+        let mut reads = Vec::new();
+        let mut memory = 0;
         let memory_max = room.unwrap_or(usize::MAX).min(self.portion / 2);
-        // Later chunks are of no use before this one.
-        let unwritten = self.unwritten.keys().next().map(|id| id.0);
+        // No change after the first unwritten chunk can be delivered yet.
+        let unwritten = self.unwritten.keys().next().map(|id| id.first_ts);
         let last = unwritten.map_or(complete, |it| it.min(complete));
-        for (&id, chunk) in self.stored.range(..=(last, u64::MAX)) {
+        for (&id, chunk) in self.stored.range(..=ChunkId::new(last, u64::MAX)) {
             memory += chunk.memory;
             if memory > memory_max && (room.is_some() || !reads.is_empty()) {
                 break;
             }
-            let (offset, len, data) = (chunk.offset, chunk.len, None);
             reads.push(ChunkTransfer {
                 id,
-                offset,
-                len,
-                data,
+                offset: chunk.offset,
+                len: chunk.len,
+                data: None,
             });
         }
         reads
@@ -174,10 +194,13 @@ impl SpillIndex {
             // A write may still be executed, so no part of the file can be used again.
             self.space.lower_limit(0);
             self.on_failure(&error);
-            job.0.iter().map(|_| Err(error.kind().into())).collect()
+            job.transfers
+                .iter()
+                .map(|_| Err(error.kind().into()))
+                .collect()
         });
         let mut changes = Vec::new();
-        for (transfer, result) in job.0.into_iter().zip(results) {
+        for (transfer, result) in job.transfers.into_iter().zip(results) {
             match transfer.data {
                 Some(_) => self.on_written(&transfer, result),
                 None => changes.extend(self.on_read(transfer.id, result)),
@@ -194,7 +217,7 @@ impl SpillIndex {
             // If the disk is full, the start of the file can still be used.
             self.space.lower_limit(offset);
             self.on_failure(&error);
-        } else if let Some((data, memory)) = self.remove_unwritten(id) {
+        } else if let Some(UnwrittenChunk { data, memory }) = self.remove_unwritten(id) {
             let checksum = chunk::checksum(&data);
             self.stored.insert(
                 id,
@@ -207,6 +230,7 @@ impl SpillIndex {
             );
             self.stored_bytes += len as u64;
         } else {
+            // The chunk was dropped during its write.
             self.space.free(offset, len as u64);
         }
     }
@@ -216,30 +240,36 @@ impl SpillIndex {
             return Vec::new();
         };
         let changes = result.and_then(|data| {
-            let intact = Some(data).filter(|data| chunk::checksum(data) == stored.checksum);
-            let changes = intact.and_then(|data| chunk::decode(&data));
-            changes.ok_or_else(|| io::Error::other("it has returned damaged data"))
+            let damaged = || io::Error::other("it has returned damaged data");
+            if chunk::checksum(&data) != stored.checksum {
+                return Err(damaged());
+            }
+            chunk::decode(&data).ok_or_else(damaged)
         });
         changes.unwrap_or_else(|error| {
             self.space.lower_limit(0);
             self.on_failure(&error);
-            self.lose_from(id.0);
+            self.lose_from(id.first_ts);
             Vec::new()
         })
     }
 
-    /// Gives up the newest chunk, so that a pass delivers as much as the file holds.
+    /// Drops the newest chunk, so that a pass delivers as much as the file holds.
     fn on_full(&mut self) {
-        let (limit, has_too_many) = (self.limit, self.stored.len() >= CHUNKS_MAX);
+        let limit = self.limit;
+        let has_too_many = self.stored.len() >= CHUNKS_MAX;
         // A lower limit comes from a failure, which is the better report.
         if self.space.limit() == limit {
-            self.problem.get_or_insert_with(|| match has_too_many {
-                true => "has too many parts; raise the feed's memory limit".to_owned(),
-                false => format!("has reached its limit of {limit} bytes; raise that"),
+            self.problem.get_or_insert_with(|| {
+                if has_too_many {
+                    "has too many parts; raise the feed's memory limit".to_owned()
+                } else {
+                    format!("has reached its limit of {limit} bytes; raise that")
+                }
             });
         }
-        if let Some((commit_ts, _)) = self.last() {
-            self.lose_from(commit_ts);
+        if let Some(last) = self.last() {
+            self.lose_from(last.first_ts);
         }
     }
 
@@ -265,9 +295,9 @@ impl SpillIndex {
         Some(chunk)
     }
 
-    fn remove_unwritten(&mut self, id: ChunkId) -> Option<(Bytes, usize)> {
+    fn remove_unwritten(&mut self, id: ChunkId) -> Option<UnwrittenChunk> {
         let chunk = self.unwritten.remove(&id)?;
-        self.unwritten_bytes -= chunk.0.len();
+        self.unwritten_bytes -= chunk.data.len();
         Some(chunk)
     }
 }

@@ -13,8 +13,19 @@ use crate::task::{join_all, until};
 /// The time after which a disk is taken to hang. The feed may not be reading its streams meanwhile.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The first commit timestamp of a chunk, and a serial number.
-pub(super) type ChunkId = (Timestamp, u64);
+/// The identity of a chunk. Chunks are read in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ChunkId {
+    /// The commit timestamp of the chunk's first change.
+    pub(super) first_ts: Timestamp,
+    pub(super) serial: u64,
+}
+
+impl ChunkId {
+    pub(super) fn new(first_ts: Timestamp, serial: u64) -> Self {
+        ChunkId { first_ts, serial }
+    }
+}
 
 /// The read or the write of one chunk.
 #[derive(Debug)]
@@ -26,15 +37,17 @@ pub(in crate::feed) struct ChunkTransfer {
     pub(in crate::feed) data: Option<Bytes>,
 }
 
-/// A feed runs one job at a time.
-#[derive(Debug)]
-pub(in crate::feed) struct DiskJob(pub(in crate::feed) Vec<ChunkTransfer>);
+/// Transfers that run concurrently. A feed runs one job at a time.
+#[derive(Debug, Default)]
+pub(in crate::feed) struct DiskJob {
+    pub(in crate::feed) transfers: Vec<ChunkTransfer>,
+}
 
 /// The result of each transfer, which is empty for a write; or a failure of the whole file.
 pub(in crate::feed) type DiskOutcome = io::Result<Vec<io::Result<Bytes>>>;
 
 impl DiskJob {
-    /// Creates the file if there is none.
+    /// Runs the transfers. Creates the file first if there is none.
     pub(in crate::feed) async fn run(
         &self,
         io: &Io<'_>,
@@ -46,7 +59,7 @@ impl DiskJob {
                 Some(file) => file,
                 None => file.insert(create(io, folder).await?),
             };
-            Ok(join_all(self.0.iter().map(|transfer| transfer.run(&**file))).await)
+            Ok(join_all(self.transfers.iter().map(|transfer| transfer.run(&**file))).await)
         };
         let outcome = until(io, Some(io.now() + TIMEOUT), Why::ChangeFeed, work).await;
         outcome.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))

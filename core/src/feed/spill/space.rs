@@ -15,11 +15,10 @@ pub(super) struct FileSpace {
 
 impl FileSpace {
     pub(super) fn new(limit: u64) -> Self {
-        let (by_start, by_len) = Default::default();
         let mut space = FileSpace {
             limit,
-            by_start,
-            by_len,
+            by_start: BTreeMap::new(),
+            by_len: BTreeSet::new(),
         };
         space.free(0, limit);
         space
@@ -39,11 +38,11 @@ impl FileSpace {
 
     pub(super) fn free(&mut self, mut start: u64, len: u64) {
         let end = self.remove(start + len).unwrap_or(start + len);
-        if let Some((&before, &its_end)) = self.by_start.range(..start).next_back()
-            && its_end == start
+        if let Some((&previous_start, &previous_end)) = self.by_start.range(..start).next_back()
+            && previous_end == start
         {
-            self.remove(before);
-            start = before;
+            self.remove(previous_start);
+            start = previous_start;
         }
         self.insert(start, end);
     }
@@ -85,7 +84,9 @@ mod tests {
         /// The model has a flag for each byte.
         #[test]
         fn an_allocation_fails_only_without_room(steps in vec((0..20_u8, 1..16_usize), 1..60)) {
-            let (mut space, mut is_used, mut parts) = (FileSpace::new(64), [false; 64], Vec::new());
+            let mut space = FileSpace::new(64);
+            let mut is_used = [false; 64];
+            let mut parts = Vec::new();
             for (kind, len) in steps {
                 let limit = space.limit() as usize;
                 if kind == 0 {
