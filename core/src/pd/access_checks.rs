@@ -12,7 +12,8 @@ use crate::task::{Flight, join_all, until};
 
 /// The time for which `connect` waits for other endpoints, beyond twice that of the first response.
 const ENDPOINTS_GRACE: Duration = Duration::from_millis(200);
-/// The time from its start for which it waits for an endpoint before the one that has responded.
+/// The time from its start for which `connect` waits for an endpoint before the one that has
+/// responded.
 const EARLIER_ENDPOINT_WAIT: Duration = Duration::from_millis(700);
 
 impl PdClient {
@@ -73,17 +74,20 @@ impl PdClient {
         if others.is_empty() {
             return Ok(());
         }
-        let (pd, checks) = (self.clone(), Arc::<Flight<()>>::default());
+
+        let pd = self.clone();
+        let checks = Arc::<Flight<()>>::default();
         checks.spawn(io, "check_endpoints", async move |io| {
             let call = Call::new(&io, &pd.call_options, budget::UNLIMITED);
             join_all(others.iter().map(|url| pd.check_endpoint(&call, &own, url))).await;
         });
-        let deadline = io.now() + (2 * round_trip).min(self.call_options.config.pd.timeout);
-        let deadline = match has_skipped {
-            true => (deadline + ENDPOINTS_GRACE).max(io.began() + EARLIER_ENDPOINT_WAIT),
-            false => deadline + ENDPOINTS_GRACE,
-        };
-        let deadline = deadline.min(io.now() + connect_deadline.since(io.now()) / 2);
+
+        let response_time = (2 * round_trip).min(self.call_options.config.pd.timeout);
+        let mut deadline = io.now() + response_time + ENDPOINTS_GRACE;
+        if has_skipped {
+            deadline = deadline.max(io.began() + EARLIER_ENDPOINT_WAIT);
+        }
+        deadline = deadline.min(io.now() + connect_deadline.since(io.now()) / 2);
         let _ = until(io, Some(deadline), Why::Connect, checks.wait()).await;
         self.access.check()
     }

@@ -19,14 +19,22 @@ const DEFAULT_GROUP: u32 = 0;
 /// The known allocator of timestamps.
 #[derive(Default)]
 pub(super) struct Timestamps {
-    /// With the start time of the lookup that found it. `None` before the first lookup.
-    allocator: RwLock<Option<(Allocator, Instant)>>,
+    /// `None` before the first lookup.
+    allocator: RwLock<Option<FoundAllocator>>,
     /// The start time of the last lookup, in nanoseconds on the driver's clock.
     queried_at: AtomicU64,
     revision: AtomicU64,
+    /// The highest timestamp that the default keyspace group is known to have reached.
     of_default_group: AtomicU64,
     /// The earliest time for the next report of a rejected timestamp, as `queried_at`.
     next_report: AtomicU64,
+}
+
+#[derive(Clone)]
+struct FoundAllocator {
+    allocator: Allocator,
+    /// The start time of the lookup that found it.
+    at: Instant,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,24 +57,27 @@ impl Timestamps {
         now: impl FnOnce() -> Instant,
         is_leader: impl FnOnce(&Arc<str>) -> bool,
     ) -> Option<Allocator> {
-        let (known, found_at) = self.allocator.read().clone()?;
+        let found = self.allocator.read().clone()?;
         // By now, PD may forward to the microservice, whose default group does not have the
         // keyspace.
-        let is_doubtful = match &known {
-            Allocator::Member(url) => now() >= found_at + 2 * ALLOCATOR_MAX_AGE || !is_leader(url),
+        let is_doubtful = match &found.allocator {
+            Allocator::Member(url) => now() >= found.at + 2 * ALLOCATOR_MAX_AGE || !is_leader(url),
             Allocator::PdLeader | Allocator::Primary(..) => false,
         };
-        (!is_doubtful).then_some(known)
+        (!is_doubtful).then_some(found.allocator)
     }
 
     pub(super) fn has_primary(&self) -> bool {
-        matches!(*self.allocator.read(), Some((Allocator::Primary(..), _)))
+        let found = self.allocator.read();
+        found
+            .as_ref()
+            .is_some_and(|it| matches!(it.allocator, Allocator::Primary(..)))
     }
 
     /// The client's keyspace group, unless that is the default one.
     pub(super) fn other_group(&self) -> Option<u32> {
-        match &*self.allocator.read() {
-            Some((Allocator::Primary(_, group), _)) if group.id != DEFAULT_GROUP => Some(group.id),
+        match &self.allocator.read().as_ref()?.allocator {
+            Allocator::Primary(_, group) if group.id != DEFAULT_GROUP => Some(group.id),
             _ => None,
         }
     }
@@ -81,7 +92,10 @@ impl Timestamps {
 
     /// Records the result of the lookup that started at `began`.
     pub(super) fn on_found(&self, allocator: Allocator, began: Instant) {
-        *self.allocator.write() = Some((allocator, began));
+        *self.allocator.write() = Some(FoundAllocator {
+            allocator,
+            at: began,
+        });
     }
 
     /// The newest revision of the keyspace groups that a server has named. Servers that know only
@@ -112,10 +126,13 @@ impl Timestamps {
 
     /// Claims the report of a rejected timestamp, unless another one was reported recently.
     pub(super) fn claim_report(&self, now: Instant) -> bool {
-        let (is_due, next) = (|at| at <= now.as_nanos(), now + REPORT_INTERVAL);
+        let is_due = |at| at <= now.as_nanos();
+        let next = now + REPORT_INTERVAL;
+        if !is_due(self.next_report.load(Ordering::Relaxed)) {
+            return false;
+        }
         // Of several threads that find it due, only the first swaps out a time that has passed.
-        is_due(self.next_report.load(Ordering::Relaxed))
-            && is_due(self.next_report.swap(next.as_nanos(), Ordering::Relaxed))
+        is_due(self.next_report.swap(next.as_nanos(), Ordering::Relaxed))
     }
 }
 
@@ -130,7 +147,8 @@ mod tests {
             id: 1,
             keyspace_id: 2,
         };
-        let (recent, old) = (ALLOCATOR_MAX_AGE, 2 * ALLOCATOR_MAX_AGE);
+        let recent = ALLOCATOR_MAX_AGE;
+        let old = 2 * ALLOCATOR_MAX_AGE;
         for (found, age, is_leader, is_used) in [
             (member.clone(), recent, true, true),
             (member.clone(), recent, false, false),

@@ -50,8 +50,11 @@ impl Breaker {
             BreakerState::Open => false,
             BreakerState::HalfOpen => self.admitted < config.probes,
         };
-        self.admitted += u32::from(may_send);
-        may_send.then_some(self.number)
+        if !may_send {
+            return None;
+        }
+        self.admitted += 1;
+        Some(self.number)
     }
 
     /// The state that begins now.
@@ -61,12 +64,12 @@ impl Breaker {
             BreakerState::Closed if !has_lasted(config.window) => None,
             BreakerState::Closed => {
                 let ended = u64::from(self.succeeded) + u64::from(self.failed);
-                let enough = config
+                let min_requests = config
                     .window
                     .saturating_mul(config.min_requests_per_second)
                     .as_secs();
                 let percent = u64::from(self.failed) * 100 / ended.max(1);
-                let trips = ended >= enough && percent >= u64::from(config.error_percent);
+                let trips = ended >= min_requests && percent >= u64::from(config.error_percent);
                 Some(if trips {
                     BreakerState::Open
                 } else {
@@ -86,9 +89,10 @@ impl Breaker {
     /// Records the result of a request that was admitted with this number.
     pub(super) fn on_result(&mut self, number: u64, is_overloaded: bool) {
         if number == self.number {
-            match is_overloaded {
-                true => self.failed = self.failed.saturating_add(1),
-                false => self.succeeded = self.succeeded.saturating_add(1),
+            if is_overloaded {
+                self.failed = self.failed.saturating_add(1);
+            } else {
+                self.succeeded = self.succeeded.saturating_add(1);
             }
         }
     }
@@ -133,7 +137,7 @@ mod tests {
         Instant::from_millis(100_000 + seconds * 1_000)
     }
 
-    /// After a window in which so many requests succeeded, and so many failed.
+    /// A breaker after a window with these numbers of successes and failures.
     fn after_window(succeeded: u32, failed: u32) -> Breaker {
         let mut breaker = Breaker::default();
         for n in 0..succeeded + failed {
@@ -144,13 +148,13 @@ mod tests {
     }
 
     #[test]
-    fn a_window_with_too_many_errors_opens_it() {
+    fn a_window_with_too_many_errors_opens_the_breaker() {
         for (succeeded, failed, opens) in [
             (0, 0, false),
             (5, 5, true),
             (6, 5, false),
             (0, 20, true),
-            // Too few to say anything.
+            // The window has too few requests.
             (0, 9, false),
         ] {
             let mut breaker = after_window(succeeded, failed);
@@ -161,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn some_requests_find_out_whether_pd_has_recovered() {
+    fn a_half_open_breaker_closes_only_if_all_probes_succeed() {
         for (results, phase) in [
             (vec![false, false], BreakerState::Closed),
             (vec![false, true], BreakerState::Open),
@@ -183,7 +187,7 @@ mod tests {
             let admitted = breaker.admit(&config(), at(13)).is_some();
             assert_eq!(breaker.phase, phase, "{results:?}");
             assert_eq!(admitted, phase == BreakerState::Closed, "{results:?}");
-            // Whatever became of them, others follow.
+            // After the cool-down, requests are admitted whatever the results of the probes.
             assert!(breaker.admit(&config(), at(23)).is_some(), "{results:?}");
         }
     }

@@ -13,7 +13,7 @@ use super::confirmation::Confirmation;
 use super::errors::{
     is_final, is_not_pd, is_unimplemented, not_pd, of_header, refusal, with_rate_limit_as_status,
 };
-use super::forwarding::{is_forwarded, is_served_by_any_member};
+use super::forwarding::is_served_by_any_member;
 use super::gc_settings::GcSettings;
 use super::leader::LeaderDiscovery;
 use super::lookups::RegionLookups;
@@ -151,7 +151,8 @@ impl PdClient {
         command: Command,
         deadline: Instant,
     ) -> Result<Response> {
-        let (endpoint, forwarder) = (Endpoint::pd(url.clone()), via.cloned().map(Endpoint::pd));
+        let endpoint = Endpoint::pd(url.clone());
+        let forwarder = via.cloned().map(Endpoint::pd);
         let mut rpc = Rpc::new(&endpoint, &command, deadline);
         rpc.via = forwarder.as_ref();
         let search = self.leader_search(url, call.now());
@@ -161,6 +162,7 @@ impl PdClient {
         if sent.is_ok() {
             self.discovery.on_reached(via.unwrap_or(url));
         }
+
         let advertiser = match command {
             Command::FindGroupByKeyspaceId(_) => Advertiser::TsoService,
             _ => Advertiser::Pd,
@@ -175,11 +177,11 @@ impl PdClient {
             }
             sent => sent,
         };
-        sent.map_err(|error| self.failure(error, (url, via), advertiser))
+        sent.map_err(|error| self.failure(error, url, via, advertiser))
     }
 
-    /// One call to the leader. After a failure that may be due to a change of leader, this looks up
-    /// the leader again before it returns.
+    /// Sends a request to the leader once. After a failure that may be due to a change of leader,
+    /// this looks up the leader again before it returns.
     pub(super) async fn call_once<M: PdRequest>(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -210,22 +212,18 @@ impl PdClient {
         mut command: Command,
     ) -> Result<Response> {
         command.set_header(&self.header(self.cluster_id()));
-        let (name, path) = (command.label(), command.path());
+        let name = command.label();
+        let path = command.path();
         let deadline = call.request_deadline(call.now(), call.config().pd.timeout)?;
         let admitted = match &call.config().pd.circuit_breaker {
             Some(breaker) => self.lookups.admit(&command, breaker, call.now())?,
             None => None,
         };
-        let via = self.forwarder().filter(|_| is_forwarded(&command));
+        let via = self.forwarder_for(&command);
         let needs_leader = !is_served_by_any_member(&command);
-        let reads_etcd = matches!(
-            command,
-            Command::GetGcState(_)
-                | Command::GetGcSafePoint(_)
-                | Command::GetMetadata(_)
-                | Command::EtcdRange(_)
-        );
+        let reads_etcd = reads_etcd(&command);
         let is_optional = is_missing_in_8_5(&command);
+
         let mut sent = self
             .send(call, leader, via.as_ref(), command, deadline)
             .await;
@@ -239,6 +237,7 @@ impl PdClient {
         if let Some(lookup) = admitted {
             self.lookups.on_ended(lookup, sent.as_ref().err());
         }
+
         match sent {
             Ok(response) => {
                 let error = response.header_error();
@@ -252,16 +251,7 @@ impl PdClient {
                 }
                 error.map_or(Ok(response), |error| Err(of_header(name, &error)))
             }
-            Err(error) if is_unimplemented(&error) => {
-                let method = path.rsplit('/').next().unwrap_or(path);
-                self.support.on_unimplemented(method);
-                let feature = match method {
-                    // Every supported PD has it, and no key can be located without it.
-                    "BatchScanRegions" => Feature::MinimumVersion,
-                    _ => Feature::PdRequest(method),
-                };
-                Err(unsupported_by_pd(feature, leader))
-            }
+            Err(error) if is_unimplemented(&error) => Err(self.on_unimplemented(path, leader)),
             Err(error) => {
                 if let Some(message) = refusal(&error) {
                     // A member refuses to forward to one that does not lead any more.
@@ -284,7 +274,19 @@ impl PdClient {
         }
     }
 
-    /// One call to the leader, repeated until it succeeds or the budget is used up.
+    /// Records that the leader lacks the gRPC method at `path`, and returns the error for that.
+    fn on_unimplemented(&self, path: &'static str, leader: &Arc<str>) -> Error {
+        let method = path.rsplit('/').next().unwrap_or(path);
+        self.support.on_unimplemented(method);
+        let feature = match method {
+            // Every supported PD has it, and no key can be located without it.
+            "BatchScanRegions" => Feature::MinimumVersion,
+            _ => Feature::PdRequest(method),
+        };
+        unsupported_by_pd(feature, leader)
+    }
+
+    /// Sends a request to the leader, and retries until it succeeds or the budget is used up.
     pub(super) async fn request<M: PdRequest>(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -293,8 +295,8 @@ impl PdClient {
         self.request_until(call, message, is_final).await
     }
 
-    /// One call to the leader, repeated until it succeeds, fails permanently, or the budget is used
-    /// up.
+    /// Sends a request to the leader, and retries until it succeeds, fails permanently, or the
+    /// budget is used up.
     pub(super) async fn request_until<M: PdRequest>(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -321,6 +323,17 @@ impl PdClient {
             }
         })
     }
+}
+
+/// Whether a timeout of this request may be due to a slow etcd rather than an outage.
+fn reads_etcd(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::GetGcState(_)
+            | Command::GetGcSafePoint(_)
+            | Command::GetMetadata(_)
+            | Command::EtcdRange(_)
+    )
 }
 
 /// Converts a response to the type that request `M` expects.

@@ -12,16 +12,21 @@ const MAX_AGE: Duration = Duration::from_secs(3);
 /// The last URL at which a member of the client's cluster has responded, and the time of the query.
 #[derive(Default)]
 pub(super) struct Confirmation {
-    last: Mutex<Option<(Arc<str>, Instant)>>,
+    last: Mutex<Option<ConfirmedServer>>,
     pub(super) queries: Arc<Flights<Arc<str>, Result<()>>>,
+}
+
+struct ConfirmedServer {
+    url: Arc<str>,
+    at: Instant,
 }
 
 impl Confirmation {
     pub(super) fn record(&self, url: Arc<str>, at: Instant) {
-        *self.last.lock() = Some((url, at));
+        *self.last.lock() = Some(ConfirmedServer { url, at });
     }
 
     pub(super) fn holds_for(&self, url: &Arc<str>, now: Instant) -> bool {
-        matches!(&*self.last.lock(), Some((last, at)) if last == url && now < *at + MAX_AGE)
+        matches!(&*self.last.lock(), Some(last) if last.url == *url && now < last.at + MAX_AGE)
     }
 }

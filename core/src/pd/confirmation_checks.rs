@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use super::PdClient;
 use super::errors::of_header;
-use super::forwarding::is_forwarded;
 use crate::backoff::budget;
 use crate::base::{Error, Result, Why};
 use crate::call::Call;
@@ -22,14 +21,14 @@ impl PdClient {
         if !lacks_cluster_check(command) {
             return Ok(());
         }
-        let via = self.forwarder().filter(|_| is_forwarded(command));
+        let via = self.forwarder_for(command);
         self.confirm_cluster(call, via.as_ref().unwrap_or(leader), true)
             .await
     }
 
     /// Checks that the server at `url` belongs to the client's cluster. After a failure, this looks
     /// up the leader again before it returns. Unless `needs_id`, a server that does not give its id
-    /// passes if it is still the way to the leader.
+    /// passes if it is still the route to the leader.
     pub(super) async fn confirm_cluster(
         self: &Arc<Self>,
         call: &Call<'_>,
@@ -39,18 +38,21 @@ impl PdClient {
         if self.confirmation.holds_for(url, call.now()) {
             return Ok(());
         }
-        let (pd, of) = (self.clone(), url.clone());
+
+        let pd = self.clone();
+        let server = url.clone();
         let queries = &self.confirmation.queries;
         let query = queries.join(call.io(), "confirm_cluster", url.clone(), async move |io| {
             let call = Call::new(&io, &pd.call_options, budget::UNLIMITED);
-            pd.query_cluster(&call, &of).await?;
-            pd.confirmation.record(of, io.began());
+            pd.query_cluster(&call, &server).await?;
+            pd.confirmation.record(server, io.began());
             Ok(())
         });
         let queried = call.wait(Why::MemberRefresh, query).await;
         let Err(error) = queried.map_err(|error| error.or_last(|| self.loss()))?? else {
             return Ok(());
         };
+
         let is_refreshed = self.refresh_for(call).await.is_ok();
         let next_hop = self.forwarder().or_else(|| self.known_leader());
         let is_same_route = next_hop.as_ref() == Some(url);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 
 use super::client::PdClient;
+use super::forwarding::is_forwarded;
 use crate::backoff::{Service, budget};
 use crate::base::{Advertiser, Error, Instant, Result, TransportError, Why, boxed};
 use crate::call::Call;
@@ -16,6 +17,7 @@ use crate::driver::Io;
 use crate::plant;
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Measure;
+use crate::wire::Command;
 
 impl PdClient {
     /// Queries the members for the leader. Concurrent callers share one refresh.
@@ -23,8 +25,8 @@ impl PdClient {
         self.refresh_after(io, false).await
     }
 
-    /// `has_served`: a response or a slow etcd has caused the refresh, so its failure shows no
-    /// outage.
+    /// As [`PdClient::refresh`]. `has_served`: a response or a slow etcd has caused the refresh, so
+    /// its failure shows no outage.
     async fn refresh_after(self: &Arc<Self>, io: &Io<'_>, has_served: bool) -> Result<()> {
         let pd = self.clone();
         self.refreshes
@@ -125,7 +127,8 @@ impl PdClient {
     /// Refreshes the members periodically: new ones can replace the known ones.
     pub(super) fn refresh_if_old(self: &Arc<Self>, call: &Call<'_>, is_forwarding: bool) {
         plant!(KeepForwarding => return);
-        let (io, now) = (call.io(), call.ended_at());
+        let io = call.io();
+        let now = call.ended_at();
         let Some(queried_at) = self.discovery.claim_refresh(now, is_forwarding) else {
             return;
         };
@@ -136,17 +139,24 @@ impl PdClient {
         }
         let pd = self.clone();
         io.spawn("pd_member_refresh", async move |io| {
-            // If it fails, the next request to PD finds out, too.
+            // The next request to PD would detect the same failure.
             let _ = pd.refresh_after(&io, true).await;
         });
     }
 
     /// The server that forwards requests to the leader, if this client can't reach that.
     pub(super) fn forwarder(&self) -> Option<Arc<str>> {
-        match self.call_options.config.forwarding {
-            true => self.discovery.forwarder(),
-            false => None,
+        if self.call_options.config.forwarding {
+            self.discovery.forwarder()
+        } else {
+            None
         }
+    }
+
+    /// As [`forwarder`](Self::forwarder), but `None` for a request that PD does not forward.
+    pub(super) fn forwarder_for(&self, command: &Command) -> Option<Arc<str>> {
+        let forwarder = self.forwarder()?;
+        is_forwarded(command).then_some(forwarder)
     }
 
     /// The leader as of the last refresh of the members.
@@ -165,7 +175,8 @@ impl PdClient {
     pub(super) fn failure(
         &self,
         error: TransportError,
-        (url, via): (&Arc<str>, Option<&Arc<str>>),
+        url: &Arc<str>,
+        via: Option<&Arc<str>>,
         advertiser: Advertiser,
     ) -> Error {
         if let Some(via) = via {

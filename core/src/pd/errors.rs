@@ -46,9 +46,10 @@ pub(crate) fn is_not_pd(error: &Error) -> bool {
 
 /// The error for a server that has rejected `GetMembers` as unimplemented.
 pub(super) fn not_pd(address: &Arc<str>, rejection: &TransportError) -> TransportError {
-    let candidates = match address.ends_with(":2379") {
-        true => "it may be etcd, which has the same default port, a web server or a proxy",
-        false => "PD listens on port 2379 by default, a TiKV store on 20160",
+    let candidates = if address.ends_with(":2379") {
+        "it may be etcd, which has the same default port, a web server or a proxy"
+    } else {
+        "PD listens on port 2379 by default, a TiKV store on 20160"
     };
     let detail = match rejection {
         TransportError::Status { message, .. } if !message.is_empty() => format!(" ({message})"),
@@ -124,12 +125,13 @@ pub(super) fn with_rate_limit_as_status(
         Err(TransportError::Status { message, .. }) => ServerText::RateLimit.is_in(message),
         Err(_) => false,
     };
-    match is_limited {
-        true => Err(TransportError::Status {
+    if is_limited {
+        Err(TransportError::Status {
             address: address.clone(),
             code: RESOURCE_EXHAUSTED,
             message: RATE_LIMIT.into(),
-        }),
-        false => sent,
+        })
+    } else {
+        sent
     }
 }

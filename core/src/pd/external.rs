@@ -41,7 +41,8 @@ impl PdClient {
         loop {
             let reply = self.request(call, pdpb::GetMinTsRequest::default()).await?;
             let ts = reply.timestamp.unwrap_or_default();
-            let [physical, logical] = [ts.physical, ts.logical].map(i64::unsigned_abs);
+            let physical = ts.physical.unsigned_abs();
+            let logical = ts.logical.unsigned_abs();
             if physical != 0 {
                 return Ok(Timestamp::new(physical, logical));
             }

@@ -16,7 +16,7 @@ pub(super) enum LeaderRoute<'a> {
     Lost(&'a Error),
 }
 
-/// Chooses the route. `unreachable` has the servers that were queried before that member in vain.
+/// Chooses the route. `unreachable` has the servers that have not responded in this refresh.
 pub(super) fn leader_route<'a>(
     leader: Option<&Arc<str>>,
     unreachable: &'a [(Arc<str>, Error)],

@@ -60,9 +60,10 @@ pub(super) fn has_own_gc(meta: &KeyspaceMeta) -> bool {
 /// (PD Go client: `IsKeyspaceUsingKeyspaceLevelGC`)
 fn has_safe_point_key(meta: &KeyspaceMeta) -> bool {
     let version = meta.config.get("safe_point_version");
-    match meta.config.contains_key(GC_MANAGEMENT_TYPE) {
-        true => has_own_gc(meta),
-        false => version.is_some_and(|version| version == "v2"),
+    if meta.config.contains_key(GC_MANAGEMENT_TYPE) {
+        has_own_gc(meta)
+    } else {
+        version.is_some_and(|version| version == "v2")
     }
 }
 

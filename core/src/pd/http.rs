@@ -51,13 +51,16 @@ impl PdClient {
         call: &mut Call<'_>,
         request: HttpRequest,
     ) -> Result<HttpResponse> {
-        let (request, mut timeouts) = (self.prepare(request)?, 0);
+        let request = self.prepare(request)?;
+        let mut timeouts = 0;
         loop {
             let failure = match self.attempt_http(call, &request).await {
                 Ok(response) => return within_limit(&request, response.of(&request)),
                 Err(failure) => failure,
             };
-            timeouts += u32::from(failure.effect == HttpEffect::TimedOut);
+            if failure.effect == HttpEffect::TimedOut {
+                timeouts += 1;
+            }
             let cause = match cause_of_retry(failure, request.is_idempotent) {
                 Ok(cause) => cause,
                 Err(error) => {
@@ -68,6 +71,7 @@ impl PdClient {
                     return Err(error);
                 }
             };
+
             if let Err(mismatch @ Error::ClusterIdMismatch { .. }) = self.refresh_for(call).await {
                 return Err(mismatch);
             }
@@ -95,9 +99,10 @@ impl PdClient {
         request.check()?;
         // PD's audit log names the caller by this header.
         let request = request.or_header("x-caller-id", &self.header(0).caller_component);
-        Ok(match request.body.is_empty() {
-            true => request,
-            false => request.or_header("content-type", "application/json"),
+        Ok(if request.body.is_empty() {
+            request
+        } else {
+            request.or_header("content-type", "application/json")
         })
     }
 
@@ -106,11 +111,13 @@ impl PdClient {
         call: &mut Call<'_>,
         request: &HttpRequest,
     ) -> Result<HttpResponse, HttpFailure> {
-        let (leader, via) = (self.leader(call).await?, self.forwarder());
+        let leader = self.leader(call).await?;
+        let via = self.forwarder();
         let url = via.as_ref().unwrap_or(&leader);
         // An operator must be able to look at a PD whose gRPC service is failing.
         let is_write = !matches!(&*request.method, "GET" | "HEAD" | "OPTIONS");
         self.confirm_cluster(call, url, is_write).await?;
+
         let timeout = request.attempt_timeout.min(TIMEOUT_MAX);
         let deadline = call.request_deadline(call.now(), timeout)?;
         call.count_attempt();
@@ -132,7 +139,7 @@ impl PdClient {
             }
             Some(Reply::Http(Err(error))) => Err(HttpFailure {
                 effect: effect_of(&error),
-                error: self.failure(error, (&leader, via.as_ref()), Advertiser::Pd),
+                error: self.failure(error, &leader, via.as_ref(), Advertiser::Pd),
             }),
             _ => Err(unsupported_by_driver().into()),
         }
@@ -185,14 +192,16 @@ fn cause_of_retry(failure: HttpFailure, is_idempotent: bool) -> Result<Error> {
         let unknown = Undetermined::new(Timestamp::ZERO, Timestamp::ZERO, error);
         return Err(Error::Undetermined(Box::new(unknown)));
     }
-    match is_final(&error) {
-        true => Err(error),
-        false => Ok(error),
+    if is_final(&error) {
+        Err(error)
+    } else {
+        Ok(error)
     }
 }
 
 fn within_limit(request: &HttpRequest, response: HttpResponse) -> Result<HttpResponse> {
-    let (status, limit) = (response.status, request.max_response_bytes);
+    let status = response.status;
+    let limit = request.max_response_bytes;
     if response.body.len() <= limit {
         return Ok(response);
     }
@@ -217,7 +226,8 @@ mod tests {
 
     #[test]
     fn only_the_errors_of_the_redirector_mean_that_an_http_request_was_not_served() {
-        let (none, unknown) = (Some(HttpEffect::None), Some(HttpEffect::Unknown));
+        let none = Some(HttpEffect::None);
+        let unknown = Some(HttpEffect::Unknown);
         for (status, body, expected) in [
             (503, "[PD:apiutil:ErrRedirectNoLeader]redirect finds", none),
             (503, "\"[PD:server:ErrLeaderNil]leader is nil\"", none),

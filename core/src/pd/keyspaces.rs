@@ -23,6 +23,13 @@ const PAGE: u32 = 100;
 /// The name of the keyspace with the id 0.
 const DEFAULT_KEYSPACE: &str = "DEFAULT";
 
+/// One page of the list of keyspaces.
+struct KeyspacePage {
+    keyspaces: Vec<KeyspaceMeta>,
+    /// The id at which the next page starts, if there may be one.
+    next: Option<u32>,
+}
+
 impl PdClient {
     /// Loads the keyspace of the client, whose prefix all later region lookups use. Waits if PD has
     /// not enabled a new keyspace yet. By name, PD finds a keyspace only once its regions have been
@@ -42,7 +49,7 @@ impl PdClient {
                 return Err(Error::KeyspaceNotFound { name });
             };
             self.gc_settings.on_keyspace_loaded(&meta);
-            if let Some(found) = judge(meta)? {
+            if let Some(found) = check_usable(meta)? {
                 // This is the only writer.
                 let _ = self.keyspace.set(found.clone());
                 return Ok(found);
@@ -78,7 +85,8 @@ impl PdClient {
             Keyspace::Name(name) => name,
             // Not every PD serves `LoadKeyspaceByID`.
             Keyspace::Id(id) => {
-                let mut listed = self.list_keyspaces(call, *id, 1).await?.0.into_iter();
+                let page = self.list_keyspaces(call, *id, 1).await?;
+                let mut listed = page.keyspaces.into_iter();
                 return Ok(listed.find(|meta| keyspace_id(meta) == Some(*id)));
             }
         };
@@ -111,33 +119,35 @@ impl PdClient {
         self: &Arc<Self>,
         call: &mut Call<'_>,
     ) -> Result<Vec<KeyspaceMeta>> {
-        let (mut all, mut next) = (Vec::new(), Some(0));
+        let mut all = Vec::new();
+        let mut next = Some(0);
         while let Some(start) = next {
-            let page;
-            (page, next) = self.list_keyspaces(call, start, PAGE).await?;
-            all.extend(page);
+            let page = self.list_keyspaces(call, start, PAGE).await?;
+            all.extend(page.keyspaces);
+            next = page.next;
         }
         Ok(all)
     }
 
-    /// One page of keyspaces from the id `start` on, and the start of the next page, if there may
-    /// be one.
+    /// One page of keyspaces from the id `start` on.
     async fn list_keyspaces(
         self: &Arc<Self>,
         call: &mut Call<'_>,
         start: u32,
         limit: u32,
-    ) -> Result<(Vec<KeyspaceMeta>, Option<u32>)> {
+    ) -> Result<KeyspacePage> {
         let request = GetAllKeyspacesRequest {
             start_keyspace: Some(get_all_keyspaces_request::StartKeyspace::StartId(start)),
             limit,
             ..Default::default()
         };
-        let page = self.request(call, request).await?.keyspaces;
-        let last = page.last().filter(|_| page.len() >= limit as usize);
-        let last = last.and_then(keyspace_id).filter(|last| *last >= start);
-        let next = last.filter(|last| *last < ID_MAX).map(|last| last + 1);
-        Ok((page, next))
+        let keyspaces = self.request(call, request).await?.keyspaces;
+        let is_full = keyspaces.len() >= limit as usize;
+        let next = match keyspaces.last().and_then(keyspace_id) {
+            Some(last) if is_full && (start..ID_MAX).contains(&last) => Some(last + 1),
+            _ => None,
+        };
+        Ok(KeyspacePage { keyspaces, next })
     }
 }
 
@@ -152,10 +162,11 @@ pub(crate) fn keyspace_id(meta: &KeyspaceMeta) -> Option<u32> {
     }
 }
 
-/// Whether a keyspace can be used; `None` if it is being created.
-fn judge(meta: KeyspaceMeta) -> Result<Option<KeyspaceFound>> {
+/// Checks that a keyspace can be used. Returns `None` if it is being created.
+fn check_usable(meta: KeyspaceMeta) -> Result<Option<KeyspaceFound>> {
     let id = keyspace_id(&meta).filter(|id| *id <= ID_MAX);
-    let (state, name) = (meta.state(), meta.name);
+    let state = meta.state();
+    let name = meta.name;
     let id = match (id, meta.keyspace) {
         (Some(id), _) => id,
         (None, Some(keyspace_meta::Keyspace::KeyspaceIdentity(_))) => {
@@ -211,7 +222,7 @@ mod tests {
             (Some(in_namespace), Enabled, 1, Err("API v3")),
         ] {
             let what = format!("{keyspace:?} {state:?} {changed_at}");
-            let judged = judge(KeyspaceMeta {
+            let judged = check_usable(KeyspaceMeta {
                 keyspace,
                 name: "shop".into(),
                 state: state.into(),
@@ -228,6 +239,6 @@ mod tests {
             }
         }
         // An empty description does not stand for keyspace 0.
-        assert!(judge(KeyspaceMeta::default()).is_err());
+        assert!(check_usable(KeyspaceMeta::default()).is_err());
     }
 }

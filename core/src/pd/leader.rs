@@ -31,11 +31,17 @@ pub(super) struct LeaderDiscovery {
 }
 
 /// A response to `GetMembers`, and the URL of its server.
-pub(super) type MemberList = (Arc<str>, pdpb::GetMembersResponse);
+pub(super) struct MemberList {
+    pub(super) from: Arc<str>,
+    pub(super) response: pdpb::GetMembersResponse,
+}
 
 /// The leader, and the member that forwards requests to it.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct NextHops(Option<Arc<str>>, Option<Arc<str>>);
+pub(super) struct NextHops {
+    leader: Option<Arc<str>>,
+    forwarder: Option<Arc<str>>,
+}
 
 impl LeaderDiscovery {
     pub(super) fn new(members: Members) -> Self {
@@ -98,9 +104,10 @@ impl LeaderDiscovery {
     #[inline]
     pub(super) fn claim_refresh(&self, now: Instant, is_forwarding: bool) -> Option<Instant> {
         let queried_at = Instant::from_nanos(self.queried_at.load(Ordering::Relaxed));
-        let max_age = match is_forwarding {
-            true => FORWARDING_MAX_AGE,
-            false => MEMBERS_MAX_AGE,
+        let max_age = if is_forwarding {
+            FORWARDING_MAX_AGE
+        } else {
+            MEMBERS_MAX_AGE
         };
         if now < queried_at + max_age {
             return None;
@@ -132,21 +139,22 @@ impl LeaderDiscovery {
     /// As [`Members::learn`].
     pub(super) fn finish_refresh<'a>(
         &self,
-        (from, first): &MemberList,
+        first: &MemberList,
         of_leader: Option<&MemberList>,
         unreachable: &'a [(Arc<str>, Error)],
         may_forward: bool,
     ) -> Result<(LeaderRoute<'a>, NextHops)> {
         let mut members = self.members.write();
-        members.learn(from, first)?;
-        if let Some((url, list)) = of_leader {
-            members.learn(url, list)?;
+        members.learn(&first.from, &first.response)?;
+        if let Some(list) = of_leader {
+            members.learn(&list.from, &list.response)?;
         }
         self.cluster_id
             .store(members.cluster_id(), Ordering::Relaxed);
+
         let route = leader_route(members.leader(), unreachable, may_forward);
         if let LeaderRoute::Forwarded = route {
-            members.forward_through(from);
+            members.forward_through(&first.from);
         }
         Ok((route, NextHops::of(&members)))
     }
@@ -185,11 +193,14 @@ impl LeaderDiscovery {
 
 impl NextHops {
     pub(super) fn has_leader(&self) -> bool {
-        self.0.is_some()
+        self.leader.is_some()
     }
 
     fn of(members: &Members) -> Self {
-        NextHops(members.leader().cloned(), members.forwarder().cloned())
+        NextHops {
+            leader: members.leader().cloned(),
+            forwarder: members.forwarder().cloned(),
+        }
     }
 }
 
@@ -219,13 +230,17 @@ mod tests {
             members: vec![member(LEADER), member(FOLLOWER)],
             ..Default::default()
         };
-        (FOLLOWER.into(), response)
+        MemberList {
+            from: FOLLOWER.into(),
+            response,
+        }
     }
 
     #[test]
     fn one_response_claims_each_periodic_refresh() {
         for (is_forwarding, max_age) in [(false, MEMBERS_MAX_AGE), (true, FORWARDING_MAX_AGE)] {
-            let (discovery, began) = (discovery(), Instant::from_millis(5));
+            let discovery = discovery();
+            let began = Instant::from_millis(5);
             discovery.begin_refresh(began);
             let claim = |age| discovery.claim_refresh(began + age, is_forwarding);
             assert_eq!(claim(max_age - Duration::from_nanos(1)), None);

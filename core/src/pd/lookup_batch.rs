@@ -75,10 +75,16 @@ pub(super) struct LookupBatch {
 
 type BatchResponse = Arc<Flight<Result<Arc<[pdpb::Region]>>>>;
 
+/// The batch to which a lookup was added.
+pub(super) struct JoinedBatch {
+    pub(super) batch: Arc<LookupBatch>,
+    /// Whether the lookup is the first of the batch. Its caller must then send the request.
+    pub(super) is_new: bool,
+}
+
 impl Queries {
-    /// Adds a lookup to the request that is not sent yet, or to a new one. The caller has to send a
-    /// new one, for which the last value is `true`.
-    pub(super) fn add(&self, query: Query) -> (Arc<LookupBatch>, bool) {
+    /// Adds a lookup to the request that is not sent yet, or to a new one.
+    pub(super) fn add(&self, query: Query) -> JoinedBatch {
         let mut last = self.last.lock();
         let before = last.upgrade();
         if let Some(batch) = &before
@@ -86,20 +92,27 @@ impl Queries {
             && queries.len() < BATCH_MAX
         {
             queries.push(query);
-            return (batch.clone(), false);
+            return JoinedBatch {
+                batch: batch.clone(),
+                is_new: false,
+            };
         }
+
         let batch = Arc::new(LookupBatch {
             before: before.map(|before| before.response.clone()),
             queries: Mutex::new(Some(vec![query])),
             response: Arc::default(),
         });
         *last = Arc::downgrade(&batch);
-        (batch, true)
+        JoinedBatch {
+            batch,
+            is_new: true,
+        }
     }
 }
 
 impl LookupBatch {
-    /// The request, which takes no more lookups.
+    /// Closes the batch to further lookups, and returns its request.
     pub(super) fn take(&self) -> BatchScanRegionsRequest {
         let queries = self.queries.lock().take().unwrap_or_default();
         let need_buckets = queries.iter().any(|query| query.with_buckets);
@@ -159,34 +172,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn look_ups_share_the_request_that_is_not_sent_yet() {
+    fn lookups_share_the_request_that_is_not_sent_yet() {
         let queries = Queries::default();
-        let (first, is_new) = queries.add(Query::holding("a"));
+        let JoinedBatch {
+            batch: first,
+            is_new,
+        } = queries.add(Query::holding("a"));
         assert!(is_new && first.before.is_none());
         assert_eq!(first.take().ranges.len(), 1);
         // The first one is in flight.
-        let (second, is_new) = queries.add(Query::holding("d"));
+        let JoinedBatch {
+            batch: second,
+            is_new,
+        } = queries.add(Query::holding("d"));
         assert!(is_new && Arc::ptr_eq(second.before.as_ref().unwrap(), &first.response));
         for key in ["d\0", "", "d"] {
-            let (batch, is_new) = queries.add(Query::holding(key));
+            let JoinedBatch { batch, is_new } = queries.add(Query::holding(key));
             assert!(Arc::ptr_eq(&batch, &second) && !is_new);
         }
         let ranges = second.take().ranges.into_iter();
         let bounds = Vec::from_iter(ranges.flat_map(|it| [it.start_key, it.end_key]));
         assert_eq!(bounds, ["", "\0", "d", "d\0", "d\0", "d\0\0"]);
-        // Nobody waits for these any more.
+        // A new batch does not wait for batches without waiters.
         drop((first, second));
-        assert!(queries.add(Query::holding("f")).0.before.is_none());
+        assert!(queries.add(Query::holding("f")).batch.before.is_none());
     }
 
     #[test]
-    fn buckets_are_asked_for_if_a_look_up_needs_them() {
+    fn buckets_are_requested_if_a_lookup_needs_them() {
         let queries = Queries::default();
         for (needs, expected) in [(vec![false; 3], false), (vec![false, true, false], true)] {
             let mut batches = needs.iter().map(|with_buckets| {
                 let key = "a".into();
                 let with_buckets = *with_buckets;
-                queries.add(Query { key, with_buckets }).0
+                queries.add(Query { key, with_buckets }).batch
             });
             let batch = batches.next().unwrap();
             assert!(batches.all(|other| Arc::ptr_eq(&batch, &other)));
@@ -195,16 +214,19 @@ mod tests {
     }
 
     #[test]
-    fn a_request_has_so_many_look_ups_at_most() {
+    fn a_lookup_starts_a_new_batch_if_the_last_is_full() {
         let queries = Queries::default();
-        let (full, _) = queries.add(Query::holding("a"));
-        (1..BATCH_MAX).for_each(|_| assert!(!queries.add(Query::holding("a")).1));
-        let (next, is_new) = queries.add(Query::holding("a"));
+        let full = queries.add(Query::holding("a")).batch;
+        (1..BATCH_MAX).for_each(|_| assert!(!queries.add(Query::holding("a")).is_new));
+        let JoinedBatch {
+            batch: next,
+            is_new,
+        } = queries.add(Query::holding("a"));
         assert!(is_new && Arc::ptr_eq(next.before.as_ref().unwrap(), &full.response));
     }
 
     #[test]
-    fn each_look_up_finds_its_own_region() {
+    fn each_lookup_finds_its_own_region() {
         let regions = [("b", "d"), ("d", "e"), ("g", "")].map(|(start, end)| pdpb::Region {
             region: Some(Box::new(metapb::Region {
                 start_key: start.into(),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use super::breaker::{Breaker, is_overload};
-use super::lookup_batch::{LookupBatch, Queries, Query};
+use super::lookup_batch::{JoinedBatch, Queries, Query};
 use crate::base::{CircuitBreaker, Error, Instant, Mutex, Result};
 use crate::task::{KeyQueues, QueuePermit};
 use crate::wire::Command;
@@ -35,12 +35,14 @@ pub(super) enum Member {
 
 /// A request that the circuit breaker has let through, and whose result it counts.
 #[derive(Debug)]
-pub(super) struct AdmittedLookup(u64);
+pub(super) struct AdmittedLookup {
+    /// The number of the breaker's state at the admission.
+    number: u64,
+}
 
 impl RegionLookups {
-    /// Adds a lookup by key to the batch that is not sent yet, or to a new one. The caller has to
-    /// send a new one, for which the last value is `true`.
-    pub(super) fn add(&self, to: Member, query: Query) -> (Arc<LookupBatch>, bool) {
+    /// Adds a lookup by key to the batch that is not sent yet, or to a new one.
+    pub(super) fn add(&self, to: Member, query: Query) -> JoinedBatch {
         match to {
             Member::Leader => self.to_leader.add(query),
             Member::Follower => self.to_followers.add(query),
@@ -71,13 +73,13 @@ impl RegionLookups {
             let why = "not sent: the circuit breaker is open (Config::pd.circuit_breaker)";
             return Err(Error::pd(command.label(), why));
         };
-        Ok(Some(AdmittedLookup(number)))
+        Ok(Some(AdmittedLookup { number }))
     }
 
     /// Records the end of a request, with its error if it has failed.
     pub(super) fn on_ended(&self, lookup: AdmittedLookup, error: Option<&Error>) {
         let is_overloaded = error.is_some_and(is_overload);
-        self.breaker.lock().on_result(lookup.0, is_overloaded);
+        self.breaker.lock().on_result(lookup.number, is_overloaded);
     }
 }
 
@@ -105,7 +107,7 @@ mod tests {
         let lookups = RegionLookups::default();
         let members = [Member::Leader, Member::Follower, Member::Leader];
         let added = members.map(|to| lookups.add(to, Query::holding("a")));
-        assert_eq!(added.map(|(_, is_new)| is_new), [true, true, false]);
+        assert_eq!(added.map(|joined| joined.is_new), [true, true, false]);
     }
 
     #[test]

@@ -27,7 +27,7 @@ impl PdClient {
         let before = self.discovery.begin_refresh(began);
         let mut failures = QueryFailures::default();
         let first = self.first_member_list(call, None, &mut failures).await?;
-        self.adopt(call, first, failures, (began, before)).await
+        self.adopt(call, first, failures, began, before).await
     }
 
     /// Queries the members other than a leader whose address is silent, and adopts their list if
@@ -36,15 +36,15 @@ impl PdClient {
         let began = call.now();
         let before = self.discovery.begin_refresh(began);
         let mut failures = QueryFailures::default();
-        let first = self.first_member_list(call, Some(leader), &mut failures);
-        let (from, list) = first.await?;
+        let first = self
+            .first_member_list(call, Some(leader), &mut failures)
+            .await?;
         let mut members = self.discovery.snapshot();
-        members.learn(&from, &list)?;
+        members.learn(&first.from, &first.response)?;
         if members.leader() == Some(leader) {
             return Ok(());
         }
-        self.adopt(call, (from, list), failures, (began, before))
-            .await
+        self.adopt(call, first, failures, began, before).await
     }
 
     /// Applies the first usable list of a refresh that `began` with the route `before`.
@@ -53,7 +53,8 @@ impl PdClient {
         call: &Call<'_>,
         first: MemberList,
         mut failures: QueryFailures,
-        (began, before): (Instant, NextHops),
+        began: Instant,
+        before: NextHops,
     ) -> Result<()> {
         // The leader may be as slow as the member that has responded.
         let timeout = MEMBER_TIMEOUT.max(call.now().since(began) * 3 / 2);
@@ -67,7 +68,7 @@ impl PdClient {
             &failures.unreachable,
             call.config().forwarding,
         )?;
-        let (responder, _) = of_leader.unwrap_or(first);
+        let responder = of_leader.unwrap_or(first).from;
         self.confirmation.record(responder, began);
         if after != before {
             self.support.reset();
@@ -90,7 +91,7 @@ impl PdClient {
         skipped: Option<&Arc<str>>,
         failures: &mut QueryFailures,
     ) -> Result<MemberList> {
-        let (members, urls) = {
+        let (member_count, urls) = {
             let members = self.discovery.snapshot();
             let own = members.urls().iter().filter(|url| Some(*url) != skipped);
             let urls = own.clone().chain(members.fallbacks());
@@ -102,21 +103,25 @@ impl PdClient {
             let list = self.usable_member_list(call, &url, timeout).await;
             (url, is_member, list)
         };
-        let (mut next, mut queries) = (urls.iter().enumerate(), Unordered::new());
+
+        let mut unqueried = urls.iter().enumerate();
+        let mut queries = Unordered::new();
         let mut may_repeat = false;
         loop {
-            if let Some((index, url)) = next.next() {
+            if let Some((index, url)) = unqueried.next() {
                 // PD may be slower than the short timeout, and no other member is left to try.
-                let is_long = self.availability.may_be_slow() && index + 1 == members;
-                let timeout = match is_long {
-                    true => call.config().pd.timeout,
-                    false => MEMBER_TIMEOUT,
+                let is_long = self.availability.may_be_slow() && index + 1 == member_count;
+                let timeout = if is_long {
+                    call.config().pd.timeout
+                } else {
+                    MEMBER_TIMEOUT
                 };
-                queries.push(query(url.clone(), index < members, timeout));
+                queries.push(query(url.clone(), index < member_count, timeout));
                 may_repeat |= is_long;
             }
+
             // The last member may be down, and all others slow.
-            let others = &urls[..members.saturating_sub(1)];
+            let others = &urls[..member_count.saturating_sub(1)];
             if may_repeat && others.iter().all(|url| failures.of(url).is_some()) {
                 may_repeat = false;
                 let is_slow =
@@ -125,11 +130,16 @@ impl PdClient {
                     queries.push(query(url.clone(), true, call.config().pd.timeout));
                 }
             }
-            let next_at = (overlaps && next.len() > 0).then(|| call.now() + NEXT_ENDPOINT_DELAY);
+
+            let next_at =
+                (overlaps && unqueried.len() > 0).then(|| call.now() + NEXT_ENDPOINT_DELAY);
             match until(call.io(), next_at, Why::MemberRefresh, queries.next()).await {
-                Ok(Some((url, _, Ok(reply)))) => {
+                Ok(Some((url, _, Ok(response)))) => {
                     failures.unreachable.retain(|(failed, _)| *failed != url);
-                    return Ok((url, reply));
+                    return Ok(MemberList {
+                        from: url,
+                        response,
+                    });
                 }
                 Err(Error::DeadlineExceeded(_)) => {}
                 Ok(Some((_, _, Err(Error::Closed)))) | Err(_) => return Err(Error::Closed),
@@ -144,22 +154,30 @@ impl PdClient {
     async fn find_leader_url(
         &self,
         call: &Call<'_>,
-        (from, list): &MemberList,
+        list: &MemberList,
         timeout: Duration,
         failures: &mut QueryFailures,
     ) -> Option<MemberList> {
         // Requests keep their route until the new one is complete.
         let mut members = self.discovery.snapshot();
-        members.learn(from, list).ok()?;
+        members.learn(&list.from, &list.response).ok()?;
         let urls = members.leader_candidates().iter();
         let urls = urls.filter(|url| failures.of(url).is_none());
         let query = async |url| (url, self.member_list(call, url, timeout).await);
         let mut queries = Unordered::new();
-        urls.for_each(|url| queries.push(query(url)));
+        for url in urls {
+            queries.push(query(url));
+        }
+
         while let Some((url, reply)) = queries.next().await {
             // A private URL may lead to another cluster from here.
             match reply.and_then(|reply| members.clone().learn(url, &reply).map(|()| reply)) {
-                Ok(reply) => return Some((url.clone(), reply)),
+                Ok(response) => {
+                    return Some(MemberList {
+                        from: url.clone(),
+                        response,
+                    });
+                }
                 Err(error) => failures.add(url, error, false),
             }
         }
@@ -175,7 +193,7 @@ impl PdClient {
     ) -> Result<pdpb::GetMembersResponse> {
         let reply = self.member_list(call, url, timeout).await;
         let checked = reply.and_then(|reply| {
-            // On a copy: requests keep their route until the refresh ends.
+            // The check uses a copy: requests keep their route until the refresh ends.
             self.discovery.snapshot().learn(url, &reply)?;
             Ok(reply)
         });

@@ -115,7 +115,7 @@ impl Members {
         self.unlisted().filter(|url| !self.confirmed.contains(*url))
     }
 
-    /// Whether one of those comes before all endpoints that belong to this cluster.
+    /// Whether an unconfirmed endpoint comes before all endpoints that belong to this cluster.
     pub(crate) fn has_skipped_endpoint(&self) -> bool {
         self.unconfirmed().next() == self.given.first()
     }
@@ -128,10 +128,13 @@ impl Members {
 
     /// The URLs of the leader, if it has several and none is known to work.
     pub(crate) fn leader_candidates(&self) -> &[Arc<str>] {
-        let is_open = |urls: &&Vec<Arc<str>>| {
+        let is_undecided = |urls: &&Vec<Arc<str>>| {
             urls.len() > 1 && !urls.iter().any(|url| self.confirmed.contains(url))
         };
-        self.listed.first().filter(is_open).map_or(&[], |urls| urls)
+        self.listed
+            .first()
+            .filter(is_undecided)
+            .map_or(&[], |urls| urls)
     }
 
     /// Records that a query of the members has failed at this URL.
@@ -141,7 +144,8 @@ impl Members {
 
     /// Makes the next request look for the leader first.
     pub(crate) fn forget_leader(&mut self) {
-        (self.leader, self.forwarder) = (None, None);
+        self.leader = None;
+        self.forwarder = None;
     }
 
     /// Whether connections to the members are encrypted.
@@ -209,6 +213,7 @@ impl Members {
                 from: from.clone(),
             });
         }
+
         let leader = reply.leader.as_ref().map(|leader| self.urls_of(leader));
         let Some(leader) = leader.filter(|urls| !urls.is_empty()) else {
             return Err(Error::pd("GetMembers", "no leader"));
@@ -220,15 +225,19 @@ impl Members {
         others.sort();
         others.dedup();
         self.listed = std::iter::once(leader).chain(others).collect();
+
         let mut confirmed = std::mem::take(&mut self.confirmed);
         confirmed.retain(|url| self.listed().chain(&self.given).any(|known| known == url));
         confirmed.insert(from.clone());
         self.confirmed = confirmed;
+
         let usable: Vec<_> = self.listed.iter().map(|urls| self.usable(urls)).collect();
         let urls: Vec<_> = usable.iter().map(|urls| urls[0].clone()).collect();
         self.followers = usable[1..].concat();
-        (self.leader, self.forwarder) = (urls.first().cloned(), None);
-        (self.cluster_id, self.urls) = (header.cluster_id, urls);
+        self.leader = urls.first().cloned();
+        self.forwarder = None;
+        self.cluster_id = header.cluster_id;
+        self.urls = urls;
         Ok(())
     }
 
@@ -293,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_get_the_scheme_of_the_security_in_use() {
+    fn endpoints_get_the_scheme_that_matches_the_tls_setting() {
         let given = ["a:1", "http://b:2/", "https://c:3", "a:1"].map(String::from);
         let members = Members::new(given[..2].to_vec(), false).unwrap();
         assert_eq!(urls(&members), ["http://a:1", "http://b:2"]);
@@ -358,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn followers_take_turns_in_forwarding() {
+    fn the_next_follower_forwards_after_a_forwarder_fails() {
         let mut members = Members::new(["x:1".to_string()], false).unwrap();
         let mut listed = reply(7, Some(0));
         listed.members.push(member("c", &["http://c:1"]));
@@ -377,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_useless_answer_changes_nothing() {
+    fn an_invalid_member_list_changes_nothing() {
         let mut members = Members::new(["x:1".to_string()], false).unwrap();
         let x: Arc<str> = "http://x:1".into();
         members.learn(&x, &reply(7, Some(0))).unwrap();

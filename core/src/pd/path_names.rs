@@ -16,9 +16,10 @@ pub(super) fn is_clean_path(name: &str) -> bool {
 
 /// Refuses the name of a keyspace that PD would read as that of another.
 pub(super) fn check_keyspace_name(name: &str) -> Result<()> {
-    match name.is_empty() || is_clean_path(name) {
-        true => Ok(()),
-        false => Err(read_as_path("keyspace", name)),
+    if name.is_empty() || is_clean_path(name) {
+        Ok(())
+    } else {
+        Err(read_as_path("keyspace", name))
     }
 }
 

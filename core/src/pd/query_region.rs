@@ -32,6 +32,7 @@ impl PdClient {
             let id = add_region(&mut response, found.unwrap_or_default());
             response.key_id_map.push(id);
         }
+
         for region_key in query.prev_keys {
             let request = Command::GetPrevRegion(pdpb::GetRegionRequest {
                 region_key,
@@ -46,6 +47,7 @@ impl PdClient {
             let id = add_region(&mut response, region_in(found));
             response.prev_key_id_map.push(id);
         }
+
         for region_id in query.ids.into_iter().filter(|id| *id != 0) {
             let request = pdpb::GetRegionByIdRequest {
                 region_id,
@@ -61,7 +63,7 @@ impl PdClient {
     }
 }
 
-/// Returns the id of the region, or 0 if there is none.
+/// Adds a region to the response. Returns its id, or 0 if there is none.
 fn add_region(response: &mut QueryRegionResponse, found: pdpb::Region) -> u64 {
     let Some(id) = found.region.as_ref().map(|region| region.id) else {
         return 0;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tikv_proto::pdpb;
 
-use super::lookup_batch::{LookupBatch, Query, key_below, region_holding};
+use super::lookup_batch::{JoinedBatch, LookupBatch, Query, key_below, region_holding};
 use super::lookups::Member;
 use super::{PdClient, PdRegion, is_final, read};
 use crate::backoff::budget;
@@ -60,9 +60,10 @@ impl PdClient {
                 return Ok(found);
             }
             // Where there is raw data, too, a region may hold no key of transactions before `end`.
-            match region.start_key.is_empty() {
-                true => call.back_off(BackoffKind::PdRpc, no_region()).await?,
-                false => bound = found.region.start_key,
+            if region.start_key.is_empty() {
+                call.back_off(BackoffKind::PdRpc, no_region()).await?;
+            } else {
+                bound = found.region.start_key;
             }
         }
     }
@@ -106,9 +107,10 @@ impl PdClient {
         query: Query,
     ) -> Result<Option<PdRegion>> {
         let key = query.key.clone();
-        let (batch, is_new) = self.lookups.add(to, query);
+        let JoinedBatch { batch, is_new } = self.lookups.add(to, query);
         if is_new {
-            let (pd, batch) = (self.clone(), batch.clone());
+            let pd = self.clone();
+            let batch = batch.clone();
             let response = batch.response.clone();
             response.spawn(io, "query_regions", move |io| async move {
                 pd.send_queries(&io, to, &batch).await
@@ -128,7 +130,7 @@ impl PdClient {
     ) -> Result<Arc<[pdpb::Region]>> {
         if let Some(before) = &batch.before {
             // Its result is for other callers. A lost request must not block this batch.
-            let deadline = io.now() + BEFORE_MAX;
+            let deadline = io.now() + PREVIOUS_WAIT_MAX;
             let _ = until(io, Some(deadline), Why::Response, before.wait()).await;
         }
         // Each caller has a deadline of its own.
@@ -196,7 +198,7 @@ impl PdClient {
 }
 
 /// The longest wait of a batch for the previous request.
-const BEFORE_MAX: Duration = Duration::from_millis(100);
+const PREVIOUS_WAIT_MAX: Duration = Duration::from_millis(100);
 
 fn no_region() -> Error {
     let message = "PD returned no matching region; the cluster may be starting, or the region may \

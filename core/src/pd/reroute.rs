@@ -1,7 +1,7 @@
 //! Looks for another leader of PD while a request waits for its connection or is overdue, and after
 //! one was dropped. `dispatch::to_region::reroute` does the same for stores.
 //!
-//! Only an unsent request leaves. One that was sent ends within `pd.timeout`.
+//! Only an unsent request is rerouted. One that was sent ends within `pd.timeout`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +48,9 @@ impl PdClient {
             return;
         }
         if request.group.is_some() {
-            return drop(self.look_up_allocator(io));
+            // The lookup continues without its future.
+            drop(self.look_up_allocator(io));
+            return;
         }
         let pd = self.clone();
         let leader = request.url.clone();

@@ -71,6 +71,7 @@ fn parse(response: HttpResponse) -> Result<MinResolved> {
         Some(0 | u64::MAX) => Ok(None),
         Some(known) => Ok(Some(Timestamp::from(known))),
     };
+
     let mut found = MinResolved {
         timestamp: timestamp(&json["min_resolved_ts"])?,
         stores: BTreeMap::new(),
@@ -79,10 +80,13 @@ fn parse(response: HttpResponse) -> Result<MinResolved> {
         let why = "PD does not update it: pd-server.min-resolved-ts-persistence-interval is 0";
         return Err(Error::pd("min-resolved-ts", why));
     }
+
     let stores = json["stores_min_resolved_ts"].as_object();
     for (id, number) in stores.into_iter().flatten() {
         let id: u64 = id.parse().map_err(|_| invalid())?;
-        found.stores.extend(timestamp(number)?.map(|ts| (id, ts)));
+        if let Some(ts) = timestamp(number)? {
+            found.stores.insert(id, ts);
+        }
     }
     Ok(found)
 }

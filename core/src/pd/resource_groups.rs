@@ -21,7 +21,7 @@ pub(crate) const DEFAULT_GROUP: &str = "default";
 
 impl PdClient {
     /// The scope of the groups: each keyspace has its own, and so has the cluster without one.
-    fn groups_of(&self) -> Option<KeyspaceIdValue> {
+    fn group_scope(&self) -> Option<KeyspaceIdValue> {
         self.keyspace.get().map(|found| KeyspaceIdValue {
             keyspace: Some(keyspace_id_value::Keyspace::Value(found.id)),
         })
@@ -36,7 +36,7 @@ impl PdClient {
     }
 
     /// As [`resource_groups`](Self::resource_groups), after a check of PD's cluster. The periodic
-    /// refresh does without, since it would double its requests.
+    /// refresh skips the check, since it would double its requests.
     pub(crate) async fn checked_resource_groups(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -47,7 +47,7 @@ impl PdClient {
 
     fn list_request(&self) -> ListResourceGroupsRequest {
         ListResourceGroupsRequest {
-            keyspace_id: self.groups_of(),
+            keyspace_id: self.group_scope(),
             ..Default::default()
         }
     }
@@ -58,7 +58,7 @@ impl PdClient {
         call: &mut Call<'_>,
         mut group: ResourceGroup,
     ) -> Result<()> {
-        group.keyspace_id = self.groups_of();
+        group.keyspace_id = self.group_scope();
         let request = PutResourceGroupRequest {
             group: Some(Box::new(group)),
         };
@@ -81,7 +81,7 @@ impl PdClient {
     ) -> Result<()> {
         let request = DeleteResourceGroupRequest {
             resource_group_name: name.to_owned(),
-            keyspace_id: self.groups_of(),
+            keyspace_id: self.group_scope(),
         };
         match self.send_checked(call, request.into()).await {
             // PD reports `default` as missing, too, until a keyspace has other groups.
@@ -92,14 +92,15 @@ impl PdClient {
         }
     }
 
-    /// Reports what groups have used, and gets tokens for them. One request, which is not repeated.
+    /// Reports the consumption of groups, and gets tokens for them. One request, which is not
+    /// repeated.
     pub(crate) async fn token_buckets(
         self: &Arc<Self>,
         call: &mut Call<'_>,
         mut request: TokenBucketsRequest,
     ) -> Result<Vec<TokenBucketResponse>> {
         for wanted in &mut request.requests {
-            wanted.keyspace_id = self.groups_of();
+            wanted.keyspace_id = self.group_scope();
         }
         Ok(self.call_once(call, request).await?.responses)
     }

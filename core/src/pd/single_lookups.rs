@@ -33,8 +33,9 @@ impl PdClient {
         call: &Call<'_>,
         region_id: u64,
     ) -> Result<Option<PdRegion>> {
-        // In a task, so that a caller who stops polling holds no lane.
-        let (pd, (caller, waiting)) = (self.clone(), AbortHandle::new_pair());
+        // The lookup runs in a task, so that a caller that stops polling holds no lane.
+        let pd = self.clone();
+        let (caller, waiting) = AbortHandle::new_pair();
         let _caller = AbortOnDrop(caller);
         let found = detached(call.io(), "get_region", async move |io| {
             pd.look_up_in_lane(&io, region_id, waiting).await
@@ -49,12 +50,12 @@ impl PdClient {
         region_id: u64,
         caller: AbortRegistration,
     ) -> Result<Option<PdRegion>> {
-        let turn = self.lookups.enter_lane();
+        let permit = self.lookups.enter_lane();
         // If PD hangs, a long queue must not multiply the time to an error.
         let queue_deadline = io.now() + self.call_options.config.pd.timeout;
         // A lookup leaves the queue when its caller does. Once sent, it completes, so that its
         // result shows PD's health.
-        let queued = Abortable::new(turn.wait(), caller);
+        let queued = Abortable::new(permit.wait(), caller);
         match until(io, Some(queue_deadline), Why::Response, queued).await {
             Ok(Ok(())) => {}
             Ok(Err(Aborted)) => return Ok(None),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tikv_proto::{keyspacepb, metapb, pdpb, resource_manager};
 
 use super::errors::refusal;
+use super::leader::MemberList;
 use super::*;
 use crate::base::{Error, KeyMode, Keyspace, Mutex, ProtocolConfig, TransportError};
 use crate::call::{Call, CallOptions};
@@ -33,7 +34,10 @@ fn pd() -> Arc<PdClient> {
     let endpoints = ["http://pd:1".to_owned()];
     let call_options = Arc::new(CallOptions::new(ProtocolConfig::default(), 7));
     let pd = PdClient::new(endpoints, false, KeyMode::Raw, call_options).unwrap();
-    let list = ("http://pd:1".into(), members(7, "http://pd:1"));
+    let list = MemberList {
+        from: "http://pd:1".into(),
+        response: members(7, "http://pd:1"),
+    };
     pd.discovery
         .finish_refresh(&list, None, &[], false)
         .unwrap();
@@ -61,8 +65,9 @@ fn before_b(responses: &[Option<(&[u8], &[u8])>]) -> (usize, Vec<u8>) {
             regions: Vec::from_iter(responses.next().unwrap()),
         })
     });
-    let on: Arc<dyn Driver> = driver.clone();
-    let (pd, io) = (pd(), Io::new(&on, "test"));
+    let dyn_driver: Arc<dyn Driver> = driver.clone();
+    let pd = pd();
+    let io = Io::new(&dyn_driver, "test");
     let mut call = Call::new(&io, &pd.call_options, 40_000);
     let found = driver.block_on(pd.region_by_end(&mut call, Some(&"b".into())));
     let start = found.unwrap().region.start_key;
@@ -82,8 +87,9 @@ fn enter_keyspace(wanted: u32, listed: u32) -> Result<u32, Error> {
             keyspaces: vec![meta],
         })
     });
-    let on: Arc<dyn Driver> = driver.clone();
-    let (pd, io) = (pd(), Io::new(&on, "test"));
+    let dyn_driver: Arc<dyn Driver> = driver.clone();
+    let pd = pd();
+    let io = Io::new(&dyn_driver, "test");
     let mut call = Call::new(&io, &pd.call_options, 40_000);
     let found = driver.block_on(pd.enter_keyspace(&mut call, &Keyspace::Id(wanted)));
     found.map(|found| found.id)
@@ -104,7 +110,7 @@ fn the_highest_keyspace_id_does_not_overflow() {
 }
 
 #[test]
-fn units_are_those_of_the_keyspace() {
+fn a_token_request_names_the_keyspace_of_the_client() {
     let driver = TestDriver::new(|command| {
         let Command::AcquireTokenBuckets(request) = command else {
             panic!("{command:?}");
@@ -114,8 +120,9 @@ fn units_are_those_of_the_keyspace() {
         assert_eq!(requested.map(|it| &it.keyspace), Some(&id));
         Response::AcquireTokenBuckets(resource_manager::TokenBucketsResponse::default())
     });
-    let on: Arc<dyn Driver> = driver.clone();
-    let (pd, io) = (pd(), Io::new(&on, "test"));
+    let dyn_driver: Arc<dyn Driver> = driver.clone();
+    let pd = pd();
+    let io = Io::new(&dyn_driver, "test");
     pd.keyspace
         .set(KeyspaceFound {
             id: 7,
@@ -132,7 +139,7 @@ fn units_are_those_of_the_keyspace() {
 }
 
 #[test]
-fn the_region_before_a_key_is_looked_for_until_one_reaches_the_key() {
+fn a_lookup_by_end_key_repeats_until_a_region_reaches_the_key() {
     assert_eq!(before_b(&[Some((b"a", b"b"))]), (1, "a".into()));
     assert_eq!(before_b(&[Some((b"a", b"c"))]), (1, "a".into()));
     assert_eq!(before_b(&[None, Some((b"", b""))]), (2, "".into()));
@@ -150,17 +157,19 @@ fn a_member_of_another_cluster_is_skipped() {
     let respond =
         move |_: &Command| Response::GetMembers(members(ids.next().unwrap(), "http://pd:2"));
     let driver = TestDriver::new(respond);
-    let (pd, on): (_, Arc<dyn Driver>) = (pd(), driver.clone());
-    let refresh = || driver.block_on(pd.refresh(&Io::new(&on, "test")));
+    let pd = pd();
+    let dyn_driver: Arc<dyn Driver> = driver.clone();
+    let refresh = || driver.block_on(pd.refresh(&Io::new(&dyn_driver, "test")));
     assert_eq!((refresh(), refresh()), (Ok(()), Ok(())));
     assert!(matches!(refresh(), Err(Error::ClusterIdMismatch { .. })));
 }
 
 #[test]
-fn zero_is_no_minimal_timestamp() {
+fn a_minimum_timestamp_of_zero_is_an_error() {
     let driver = TestDriver::new(|_| Response::GetMinTs(Default::default()));
-    let (pd, on): (_, Arc<dyn Driver>) = (pd(), driver.clone());
-    let io = Io::new(&on, "test");
+    let pd = pd();
+    let dyn_driver: Arc<dyn Driver> = driver.clone();
+    let io = Io::new(&dyn_driver, "test");
     let found = driver.block_on(pd.min_timestamp(&mut Call::new(&io, &pd.call_options, 1)));
     let Err(Error::Unavailable(gave_up)) = found else {
         panic!("{found:?}");
@@ -169,20 +178,21 @@ fn zero_is_no_minimal_timestamp() {
 }
 
 #[test]
-fn a_method_that_pd_does_not_have_is_no_temporary_failure() {
+fn an_unimplemented_method_fails_without_a_retry() {
     let driver = TestDriver::new(|_| Response::GetMembers(members(7, "http://pd:2")));
     for method in ["GetGcState", "GetMetadata", "GetGcSafePoint"] {
         driver.leave_unimplemented(method);
     }
-    let (pd, on): (_, Arc<dyn Driver>) = (pd(), driver.clone());
-    let io = Io::new(&on, "test");
+    let pd = pd();
+    let dyn_driver: Arc<dyn Driver> = driver.clone();
+    let io = Io::new(&dyn_driver, "test");
     let found = driver.block_on(pd.gc_state(&mut Call::new(&io, &pd.call_options, 40_000)));
     assert!(!found.unwrap_err().is_temporary());
     assert!(driver.sleeps().is_empty());
 }
 
 #[test]
-fn an_invalid_argument_is_a_refusal_and_an_outage_is_none() {
+fn an_invalid_argument_is_a_refusal_but_an_outage_is_not() {
     let status = |code| {
         TransportError::Status {
             address: "pd".into(),

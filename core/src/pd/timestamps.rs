@@ -148,6 +148,7 @@ impl PdClient {
             None => (self.forwarder(), Advertiser::Pd),
             Some(_) => (None, Advertiser::TsoService),
         };
+
         let search = self.leader_search(&request.url, now);
         let is_to_leader = via.is_none() && group.is_none();
         let reroute = is_to_leader.then_some::<&dyn Reroute>(&search);
@@ -155,14 +156,14 @@ impl PdClient {
         let if_dropped = OnDrop(|| self.on_timestamp_dropped(io, &request, now));
         let granted = call.timestamp(&request, via.as_ref(), reroute).await;
         std::mem::forget(if_dropped);
-        let route = (&request.url, via.as_ref());
         let granted = granted.map_err(|error| match error {
             // Also for a readable response with timestamps that went backwards.
             TransportError::Decode { address, message } => {
                 self.reject_timestamp(call, format!("unusable response from {address}: {message}"))
             }
-            error => self.failure(error, route, advertiser),
+            error => self.failure(error, &request.url, via.as_ref(), advertiser),
         })?;
+
         if group.is_none() {
             self.on_response(call, &request.url, via.is_some());
         } else {
@@ -239,23 +240,27 @@ impl PdClient {
     /// Queries the servers of the microservice for the primary of the client's group. Those that
     /// are not in the group do not know it.
     async fn find_primary(&self, call: &mut Call<'_>, servers: &[String]) -> Result<Allocator> {
-        let mut last = no_primary("no server of the timestamp microservice is known");
-        let long = call.config().pd.timeout;
-        let short =
-            |server: &String| (self.discovery.with_scheme(server), long.min(MEMBER_TIMEOUT));
-        let mut queries: VecDeque<_> = servers.iter().map(short).collect();
+        let mut last_error = no_primary("no server of the timestamp microservice is known");
+        let full_timeout = call.config().pd.timeout;
+        let first_query = |server: &String| {
+            (
+                self.discovery.with_scheme(server),
+                full_timeout.min(MEMBER_TIMEOUT),
+            )
+        };
+        let mut queries: VecDeque<_> = servers.iter().map(first_query).collect();
         while let Some((url, timeout)) = queries.pop_front() {
             match self.query_primary(call, &url, timeout).await {
                 Err(Error::Closed) => return Err(Error::Closed),
-                Err(error) => last = error,
+                Err(error) => last_error = error,
                 found => return found,
             }
             // The server may only be slow. It gets more time if no other one knows the primary.
-            if last.is_response_timeout() && timeout < long {
-                queries.push_back((url, long));
+            if last_error.is_response_timeout() && timeout < full_timeout {
+                queries.push_back((url, full_timeout));
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
     async fn query_primary(
@@ -276,6 +281,7 @@ impl PdClient {
             )),
             mod_revision: self.timestamps.revision(),
         };
+
         let command = Command::FindGroupByKeyspaceId(request);
         let deadline = call.now() + timeout;
         let reply = match self.send(call, url, None, command, deadline).await? {

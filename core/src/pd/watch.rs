@@ -108,6 +108,7 @@ impl WatchPosition for MetadataPosition {
             }
             Some((_, message)) => return Err(Error::pd("WatchMetadata", message)),
         }
+
         let mut changes = Vec::with_capacity(response.events.len());
         let mut added = 0;
         for event in response.events {
@@ -117,10 +118,11 @@ impl WatchPosition for MetadataPosition {
             if entry.mod_revision < self.next {
                 continue;
             }
-            added += match is_put {
-                true => i64::from(entry.create_revision == entry.mod_revision),
-                false => -1,
-            };
+            if !is_put {
+                added -= 1;
+            } else if entry.create_revision == entry.mod_revision {
+                added += 1;
+            }
             changes.push(MetadataChange {
                 key: entry.key,
                 value: is_put.then_some(entry.value),
@@ -128,6 +130,7 @@ impl WatchPosition for MetadataPosition {
                 revision: entry.mod_revision,
             });
         }
+
         self.count = self.count.map(|count| count.saturating_add(added));
         // The header's revision may be ahead of the events (etcd: `watchBatchMaxRevs`).
         if let Some(last) = changes.last() {
@@ -137,7 +140,7 @@ impl WatchPosition for MetadataPosition {
     }
 
     /// The range is unchanged if it has as many entries as before, and none of them is newer. A key
-    /// that was created and deleted in between leaves no trace.
+    /// that was created and deleted in between is not detected.
     fn skip_compacted<'a>(
         &'a mut self,
         pd: &'a Arc<PdClient>,
@@ -151,6 +154,7 @@ impl WatchPosition for MetadataPosition {
             if present.count != Some(count) {
                 return Ok(false);
             }
+
             // PD's own read omits the revisions of the entries. This one is the later of the two,
             // so it covers every revision that is skipped.
             let (key, range_end) = bounds(&self.range);
@@ -174,6 +178,17 @@ impl WatchPosition for MetadataPosition {
 #[derive(Default)]
 pub(crate) struct KeyspacesPosition(BTreeMap<u32, KeyspaceMeta>);
 
+impl KeyspacesPosition {
+    /// Records a keyspace that has an id. Returns whether it is new or has changed.
+    fn record(&mut self, meta: &KeyspaceMeta) -> bool {
+        let Some(id) = keyspace_id(meta) else {
+            return false;
+        };
+        let previous = self.0.insert(id, meta.clone());
+        previous.as_ref() != Some(meta)
+    }
+}
+
 impl WatchPosition for KeyspacesPosition {
     type Change = KeyspaceMeta;
 
@@ -186,10 +201,7 @@ impl WatchPosition for KeyspacesPosition {
             Response::WatchKeyspaces(response) => response,
             other => return Err(unexpected(&other)),
         };
-        response.keyspaces.retain(|meta| {
-            keyspace_id(meta)
-                .is_some_and(|id| self.0.insert(id, meta.clone()).as_ref() != Some(meta))
-        });
+        response.keyspaces.retain(|meta| self.record(meta));
         Ok(response.keyspaces)
     }
 }

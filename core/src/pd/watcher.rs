@@ -32,10 +32,15 @@ pub(crate) struct Watcher<P> {
     pd: Arc<PdClient>,
     call_options: Arc<CallOptions>,
     position: P,
-    /// The member that serves the watch, and its responses.
-    open: Option<(Arc<str>, BoxStream<'static, Result<Response>>)>,
+    open: Option<OpenWatch>,
     /// Whether the leader must be looked up before the next stream is opened.
     has_failed: bool,
+}
+
+/// The stream of a watch, and the member that serves it.
+struct OpenWatch {
+    member: Arc<str>,
+    responses: BoxStream<'static, Result<Response>>,
 }
 
 impl<P: WatchPosition> Watcher<P> {
@@ -74,18 +79,20 @@ impl<P: WatchPosition> Watcher<P> {
 
     /// Backs off and opens new streams, until one of them works.
     async fn retry(&mut self, mut error: Error) -> Result<Vec<P::Change>> {
-        let (driver, call_options) = (self.driver.clone(), self.call_options.clone());
+        let driver = self.driver.clone();
+        let call_options = self.call_options.clone();
         let io = Io::unmeasured(&driver, LABEL);
         // It backs off even without retries, or a caller that polls further would spin.
         let mut call = Call::new(&io, &call_options, budget::LOCATE_MS).in_background();
         loop {
             self.has_failed = true;
             // As after a failure of the timestamp stream: the leader's name may lead to a follower.
-            if let Some((member, _)) = self.open.take()
+            if let Some(OpenWatch { member, .. }) = self.open.take()
                 && !matches!(error, Error::Compacted { .. })
             {
                 io.reconnect(&Endpoint::pd(member));
             }
+
             let may_resume = match error {
                 Error::Compacted { .. } => {
                     self.position.skip_compacted(&self.pd, &mut call).await?
@@ -105,19 +112,22 @@ impl<P: WatchPosition> Watcher<P> {
 
     /// Waits for one response, or until the next check of the member has passed.
     async fn receive(&mut self) -> Result<Vec<P::Change>> {
-        let (driver, pd) = (self.driver.clone(), self.pd.clone());
+        let driver = self.driver.clone();
+        let pd = self.pd.clone();
         let io = Io::unmeasured(&driver, LABEL);
         if self.has_failed {
             // This also finds out if another cluster, with other revisions, has taken the address.
             pd.refresh(&io).await?;
             self.has_failed = false;
         }
+
         let open = match self.open.take() {
             Some(open) => open,
             None => self.open_stream()?,
         };
-        let (member, responses) = self.open.insert(open);
+        let OpenWatch { member, responses } = self.open.insert(open);
         let member = member.clone();
+
         let check = pin!(async {
             sleep(&io, CHECK_INTERVAL, Why::MemberRefresh).await?;
             pd.serves_watches(&io, &member).await
@@ -136,8 +146,9 @@ impl<P: WatchPosition> Watcher<P> {
     }
 
     /// A stream from the leader. It is opened when it is first polled.
-    fn open_stream(&self) -> Result<(Arc<str>, BoxStream<'static, Result<Response>>)> {
-        let (driver, pd) = (self.driver.clone(), self.pd.clone());
+    fn open_stream(&self) -> Result<OpenWatch> {
+        let driver = self.driver.clone();
+        let pd = self.pd.clone();
         let request = self.position.request();
         let leader = pd.known_leader();
         let leader = leader.ok_or_else(|| Error::pd("Watch", "no leader"))?;
@@ -154,7 +165,10 @@ impl<P: WatchPosition> Watcher<P> {
             }
             pd.open_watch(&io, leader, request).await
         };
-        Ok((member, stream::once(open).try_flatten().boxed()))
+        Ok(OpenWatch {
+            member,
+            responses: stream::once(open).try_flatten().boxed(),
+        })
     }
 }
 
@@ -190,11 +204,15 @@ impl PdClient {
         let call = Call::new(io, &self.call_options, budget::UNLIMITED);
         self.confirm_cluster_for(&call, &leader, &command).await?;
         command.set_header(&self.header(self.cluster_id()));
-        let (endpoint, path) = (Endpoint::pd(leader.clone()), command.path());
+        let endpoint = Endpoint::pd(leader.clone());
+        let path = command.path();
         let method = path.rsplit('/').next().unwrap_or(path);
-        let to_error = move |error: TransportError| match error.is_unimplemented() {
-            true => unsupported_by_pd(Feature::PdRequest(method), &leader),
-            false => error.at(None),
+        let to_error = move |error: TransportError| {
+            if error.is_unimplemented() {
+                unsupported_by_pd(Feature::PdRequest(method), &leader)
+            } else {
+                error.at(None)
+            }
         };
         let rpc = Rpc::new(&endpoint, &command, Instant::FAR_FUTURE);
         let responses = io.open(rpc).await.map_err(&to_error)?;

@@ -53,7 +53,7 @@ mod tests {
     use crate::base::grpc_code::UNAVAILABLE;
 
     #[test]
-    fn a_connection_stays_if_only_the_request_is_refused() {
+    fn a_connection_is_kept_if_only_the_request_is_refused() {
         let status = |code, message: &str| {
             Err(TransportError::Status {
                 address: "pd:2379".into(),

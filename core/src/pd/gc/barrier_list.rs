@@ -47,7 +47,7 @@ impl PdClient {
     ) -> Result<Vec<BarrierInfo>> {
         let found = retry_on_leader!(self, call, |leader| self.barriers_at(call, &leader, now));
         let mut barriers: Vec<BarrierInfo> = found?;
-        // This is the collector's own claim.
+        // This is the collector's own service safe point.
         barriers.retain(|barrier| barrier.name != GC_WORKER);
         barriers.sort_by(|a, b| (a.at, &a.name).cmp(&(b.at, &b.name)));
         Ok(barriers)
@@ -99,10 +99,12 @@ impl PdClient {
         now: Timestamp,
     ) -> Result<Vec<BarrierInfo>> {
         let folder = format!("/pd/{}/gc/safe_point/service", self.cluster_id());
-        let keys = (format!("{folder}/"), format!("{folder}0"));
+        // `0` is the character after `/`, so this range has all keys of the folder.
+        let start = format!("{folder}/");
+        let end = format!("{folder}0");
         let entries = self
             .service_safe_points(leader)
-            .metadata(call, keys)
+            .metadata(call, start, end)
             .await?;
         let barriers = entries.iter().map(|entry| {
             parse_service(&entry.value, now).ok_or_else(|| {
@@ -131,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_safe_point_has_the_time_that_is_left() {
+    fn a_service_safe_point_is_listed_with_its_remaining_ttl() {
         let now = Timestamp::new(100_000, 0);
         for (expired_at, left) in [(160, Some(60)), (99, Some(0)), (i64::MAX, None)] {
             let json = format!(r#"{{"service_id":"br","expired_at":{expired_at},"safe_point":7}}"#);

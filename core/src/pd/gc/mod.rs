@@ -42,7 +42,7 @@ impl PdClient {
         retry_on_leader!(self, call, |leader| self.gc_state_at(call, &leader))
     }
 
-    /// One attempt, which is not repeated.
+    /// As [`gc_state`](Self::gc_state), with one attempt.
     pub(crate) async fn gc_state_once(self: &Arc<Self>, call: &mut Call<'_>) -> Result<GcState> {
         let leader = self.leader(call).await?;
         self.gc_state_at(call, &leader).await
@@ -72,7 +72,7 @@ impl PdClient {
         self.service_safe_points(leader).state(call).await
     }
 
-    /// `None` if the member has no `GetGCState`.
+    /// The safe points; `None` if the member has no `GetGCState`.
     pub(super) async fn gc_state_if_supported(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -112,7 +112,7 @@ impl PdClient {
             let state = retry_on_leader!(self, call, |leader| self
                 .gc_state_if_supported(call, &leader));
             if state?.is_none() {
-                // The setting means nothing to this PD.
+                // This PD ignores the setting.
                 separate.clear();
             }
         }
@@ -160,8 +160,11 @@ impl PdClient {
         if self.keyspace.get().is_some() {
             return Err(unsupported_by_pd(Feature::KeyspaceGc, leader));
         }
-        // In a task: stopping between its requests could leave a wrong value in PD.
-        let (pd, member) = (self.clone(), leader.clone());
+
+        // The older protocol runs in a task: stopping between its requests could leave a wrong
+        // value in PD.
+        let pd = self.clone();
+        let member = leader.clone();
         let advancing = detached(call.io(), "advance_txn_safe_point", async move |io| {
             let _held = held;
             let mut call = Call::new(&io, &pd.call_options, budget::UNLIMITED).with_deadline(None);
@@ -173,6 +176,7 @@ impl PdClient {
             .wait(Why::Response, async { advancing.await? })
             .await
             .map_err(|error| error.or_last(|| self.loss()))??;
+
         // If the member was upgraded meanwhile, its cache has missed the write.
         match self.call_member(call, leader, request).await {
             Err(Error::Unsupported(_)) => Ok(advanced),
@@ -229,7 +233,8 @@ impl PdClient {
         at: Timestamp,
         ttl: Duration,
     ) -> Result<()> {
-        let (id, ttl) = (self.barrier_id(name), whole_seconds(ttl));
+        let id = self.barrier_id(name);
+        let ttl = whole_seconds(ttl);
         retry_on_leader!(self, call, |leader| self
             .set_barrier_at(call, &leader, &id, at, ttl))
     }
@@ -245,7 +250,8 @@ impl PdClient {
     ) -> Result<()> {
         // A PD that has been upgraded meanwhile takes it for a barrier of the cluster.
         if self.lacks_gc_state() && !self.gc_settings.has_own_gc() {
-            let (id, ttl) = (&self.barrier_id(name), whole_seconds(ttl));
+            let id = &self.barrier_id(name);
+            let ttl = whole_seconds(ttl);
             let lowest = retry_on_leader!(self, call, |leader| self
                 .service_safe_points(&leader)
                 .update(call, id, at.previous(), ttl));
@@ -354,7 +360,7 @@ fn scope(id: u32) -> Option<pdpb::KeyspaceScope> {
     })
 }
 
-/// Rounded up. PD takes the largest number as "for ever".
+/// Rounds up to seconds. PD takes the largest number as "for ever".
 fn whole_seconds(time: Duration) -> i64 {
     let seconds = time
         .as_secs()

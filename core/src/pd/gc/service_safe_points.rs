@@ -17,6 +17,7 @@
 //! Where a newer PD would refuse a request, this file returns that error itself.
 //! (TiDB: `gcworker`; client-go of 8.5: `EtcdSafePointKV`)
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -34,7 +35,7 @@ use crate::wire::{Command, EtcdRangeRequest, Response};
 
 const SAFE_POINT_KEY: &str = "/tidb/store/gcworker/saved_safe_point";
 /// The range of keys in which each TiDB server keeps the start of its oldest transaction.
-const MIN_START_KEYS: (&str, &str) = ("/tidb/server/minstartts/", "/tidb/server/minstartts0");
+const MIN_START_KEYS: Range<&str> = "/tidb/server/minstartts/".."/tidb/server/minstartts0";
 /// The service safe point of the collector, which never expires.
 pub(super) const GC_WORKER: &str = "gc_worker";
 /// The most writes of a safe point while other collectors write higher ones.
@@ -48,10 +49,11 @@ pub(super) struct ServiceSafePoints<'a> {
 
 impl ServiceSafePoints<'_> {
     pub(super) async fn state(&self, call: &mut Call<'_>) -> Result<GcState> {
-        let (mut beside, mut for_keyspace) = (call.split(), call.split());
+        let mut for_cluster = call.split();
+        let mut for_keyspace = call.split();
         let request = pdpb::GetGcSafePointRequest::default();
         let (saved, own, gc) = join3(
-            self.metadata(&mut beside, (SAFE_POINT_KEY, "")),
+            self.metadata(&mut for_cluster, SAFE_POINT_KEY, ""),
             self.keyspace_safe_point(&mut for_keyspace),
             self.pd.call_member(call, self.member, request),
         )
@@ -64,26 +66,30 @@ impl ServiceSafePoints<'_> {
 
     /// The safe point that a collector of the client's keyspace has saved; zero without one.
     async fn keyspace_safe_point(&self, call: &mut Call<'_>) -> Result<Timestamp> {
-        let has_key = self.pd.gc_settings.has_safe_point_key();
-        let Some(id) = self.pd.codec().keyspace().filter(|_| has_key) else {
+        if !self.pd.gc_settings.has_safe_point_key() {
+            return Ok(Timestamp::ZERO);
+        }
+        let Some(id) = self.pd.codec().keyspace() else {
             return Ok(Timestamp::ZERO);
         };
         let key = format!("/keyspaces/tidb/{id}{SAFE_POINT_KEY}");
-        let saved = self.metadata(call, (key.clone(), String::new())).await?;
+        let saved = self.metadata(call, key.clone(), String::new()).await?;
         parse_safe_point(&key, saved.first())
     }
 
     /// Advances the transactions' safe point to `target`, or to the lowest barrier or transaction
     /// of TiDB.
     pub(super) async fn advance(&self, call: &mut Call<'_>, target: Timestamp) -> Result<Advanced> {
-        let (mut new, mut blocker) = (target, String::new());
-        if let Some((key, start_ts)) =
-            oldest_transaction(&self.metadata(call, MIN_START_KEYS).await?)
+        let mut new = target;
+        let mut blocker = String::new();
+        let Range { start, end } = MIN_START_KEYS;
+        if let Some((key, start_ts)) = oldest_transaction(&self.metadata(call, start, end).await?)
             && start_ts <= new
         {
             new = start_ts.previous();
             blocker = format!("the TiDB transaction that began at {start_ts} ({key})");
         }
+
         let lowest = self.update(call, GC_WORKER, new, i64::MAX).await?;
         if lowest.min_safe_point < new.as_u64() {
             new = lowest.min_safe_point.into();
@@ -93,6 +99,7 @@ impl ServiceSafePoints<'_> {
             // would reject new barriers for versions that are still there.
             self.update(call, GC_WORKER, new, i64::MAX).await?;
         }
+
         let saved = self.state(call).await?.txn_safe_point;
         let known = self.pd.gc_settings.effective_safe_point(saved);
         let mut old = known;
@@ -122,12 +129,13 @@ impl ServiceSafePoints<'_> {
             ..Default::default()
         };
         let response = self.pd.call_member(call, self.member, request).await?;
-        match response.new_safe_point >= target.as_u64() {
-            true => Ok(GcAdvance::Done),
-            false => Err(Error::pd(
+        if response.new_safe_point >= target.as_u64() {
+            Ok(GcAdvance::Done)
+        } else {
+            Err(Error::pd(
                 "UpdateGCSafePoint",
                 format!("the GC safe point stays at {}", response.new_safe_point),
-            )),
+            ))
         }
     }
 
@@ -190,12 +198,13 @@ impl ServiceSafePoints<'_> {
             let message = format!("a barrier can't have the name {id:?}");
             return Err(Error::pd("SetGcBarrier", message));
         }
-        match is_clean_path(id) {
-            true => Ok(()),
-            false => Err(unsupported_by_pd(
+        if is_clean_path(id) {
+            Ok(())
+        } else {
+            Err(unsupported_by_pd(
                 Feature::UnrestrictedBarrierNames,
                 self.member,
-            )),
+            ))
         }
     }
 
@@ -219,7 +228,8 @@ impl ServiceSafePoints<'_> {
     /// Writes the transactions' safe point, and returns the one before. `Put` can't compare, so a
     /// higher value of another collector is written back.
     async fn save(&self, call: &mut Call<'_>, safe_point: Timestamp) -> Result<Timestamp> {
-        let (mut written, mut before) = (safe_point, Timestamp::ZERO);
+        let mut written = safe_point;
+        let mut before = Timestamp::ZERO;
         for _ in 0..WRITES_MAX {
             let request = meta_storagepb::PutRequest {
                 key: SAFE_POINT_KEY.into(),
@@ -239,12 +249,15 @@ impl ServiceSafePoints<'_> {
         Err(Error::pd("AdvanceTxnSafePoint", message))
     }
 
+    /// Reads a range of PD's metadata, or one key if `range_end` is empty.
     pub(super) async fn metadata<K: Into<Bytes>>(
         &self,
         call: &mut Call<'_>,
-        (key, range_end): (K, K),
+        key: K,
+        range_end: K,
     ) -> Result<Vec<meta_storagepb::KeyValue>> {
-        let (key, range_end) = (key.into(), range_end.into());
+        let key = key.into();
+        let range_end = range_end.into();
         // PD does not forward reads of its metadata, but the etcd of each member has it.
         if self.pd.forwarder().is_some() {
             let request = Command::EtcdRange(EtcdRangeRequest { key, range_end });
@@ -269,7 +282,7 @@ impl ServiceSafePoints<'_> {
 fn parse_safe_point(key: &str, entry: Option<&meta_storagepb::KeyValue>) -> Result<Timestamp> {
     match entry.filter(|entry| !entry.value.is_empty()) {
         None => Ok(Timestamp::ZERO),
-        Some(entry) => number(entry).ok_or_else(|| {
+        Some(entry) => parse_timestamp(entry).ok_or_else(|| {
             let value = String::from_utf8_lossy(&entry.value);
             Error::protocol(format!(
                 "the safe point in PD's key {key} is not a number: {value:?}"
@@ -281,13 +294,15 @@ fn parse_safe_point(key: &str, entry: Option<&meta_storagepb::KeyValue>) -> Resu
 /// The key and the start timestamp of TiDB's oldest transaction. As in TiDB, an entry without a
 /// timestamp is skipped.
 fn oldest_transaction(entries: &[meta_storagepb::KeyValue]) -> Option<(String, Timestamp)> {
-    let starts = entries.iter().filter_map(|it| Some((it, number(it)?)));
+    let starts = entries
+        .iter()
+        .filter_map(|it| Some((it, parse_timestamp(it)?)));
     let starts = starts.filter(|(_, start_ts)| !start_ts.is_zero());
     let (entry, start_ts) = starts.min_by_key(|(_, start_ts)| *start_ts)?;
     Some((String::from_utf8_lossy(&entry.key).into(), start_ts))
 }
 
-fn number(entry: &meta_storagepb::KeyValue) -> Option<Timestamp> {
+fn parse_timestamp(entry: &meta_storagepb::KeyValue) -> Option<Timestamp> {
     let number: u64 = str::from_utf8(&entry.value).ok()?.parse().ok()?;
     Some(number.into())
 }
