@@ -18,7 +18,13 @@ struct ByteUsers {
     used: usize,
     next_number: u64,
     /// Empty unless the limit is reached.
-    waiting: BTreeMap<u64, (usize, Waker)>,
+    waiting: BTreeMap<u64, ByteWaiter>,
+}
+
+#[derive(Debug)]
+struct ByteWaiter {
+    bytes: usize,
+    waker: Waker,
 }
 
 /// Bytes that are in use or waited for, until this is dropped.
@@ -37,17 +43,18 @@ impl ByteLimit {
 
     /// Takes the bytes, or joins the queue.
     pub(crate) fn enter(&self, bytes: usize) -> BytePermit<'_> {
-        let (mut state, limit) = (self.state.lock(), self);
+        let mut state = self.state.lock();
         let number = (state.used >= self.max).then_some(state.next_number);
         match number {
             Some(number) => {
                 state.next_number += 1;
-                state.waiting.insert(number, (bytes, Waker::noop().clone()));
+                let waker = Waker::noop().clone();
+                state.waiting.insert(number, ByteWaiter { bytes, waker });
             }
             None => state.used += bytes,
         }
         BytePermit {
-            limit,
+            limit: self,
             bytes,
             number,
         }
@@ -58,11 +65,11 @@ impl BytePermit<'_> {
     pub(crate) async fn wait(&self) {
         poll_fn(|cx| {
             let waiting = &mut self.limit.state.lock().waiting;
-            let waiter = self.number.and_then(|number| waiting.get_mut(&number));
-            waiter.map_or(Poll::Ready(()), |(_, waker)| {
-                waker.clone_from(cx.waker());
-                Poll::Pending
-            })
+            let Some(waiter) = self.number.and_then(|number| waiting.get_mut(&number)) else {
+                return Poll::Ready(());
+            };
+            waiter.waker.clone_from(cx.waker());
+            Poll::Pending
         })
         .await;
     }
@@ -70,14 +77,16 @@ impl BytePermit<'_> {
 
 impl Drop for BytePermit<'_> {
     fn drop(&mut self) {
-        let (mut state, mut admitted) = (self.limit.state.lock(), Vec::new());
+        let mut state = self.limit.state.lock();
+        let mut admitted = Vec::new();
         match self.number.and_then(|number| state.waiting.remove(&number)) {
-            Some((_, own)) => admitted.push(own),
+            Some(own) => admitted.push(own.waker),
             None => state.used -= self.bytes,
         }
-        // Admitted here, so that a waiter that is not polled does not hold up the queue.
+
+        // Waiters are admitted here, so that one that is not polled does not block the queue.
         while state.used < self.limit.max
-            && let Some((_, (bytes, waker))) = state.waiting.pop_first()
+            && let Some((_, ByteWaiter { bytes, waker })) = state.waiting.pop_first()
         {
             state.used += bytes;
             admitted.push(waker);

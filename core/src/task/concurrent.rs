@@ -68,7 +68,8 @@ where
     F: Future<Output: Send + 'a> + Send + 'a,
 {
     debug_assert!(limit > 0, "no future would run");
-    let (mut waiting, mut running) = (futures.into_iter().fuse(), Unordered::new());
+    let mut waiting = futures.into_iter().fuse();
+    let mut running = Unordered::new();
     Box::pin(stream::poll_fn(move |cx| {
         while running.len() < limit
             && let Some(future) = waiting.next()
@@ -155,9 +156,12 @@ mod tests {
     #[test]
     fn an_error_drops_the_other_futures() {
         let held = Arc::new(());
-        let run = async |(fails, _held): (bool, Arc<()>)| match fails {
-            true => Err::<(), _>(Error::Closed),
-            false => pending().await,
+        let run = async |(fails, _held): (bool, Arc<()>)| {
+            if fails {
+                Err::<(), _>(Error::Closed)
+            } else {
+                pending().await
+            }
         };
         let joined = try_join_all([false, true].map(|fails| run((fails, held.clone()))));
         assert_eq!(complete(joined), Err(Error::Closed));

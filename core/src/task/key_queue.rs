@@ -13,7 +13,7 @@ use crate::base::{Key, Mutex, MutexGuard};
 /// The queues of one client, or of one transaction.
 #[derive(Default)]
 pub(crate) struct KeyQueues {
-    /// Numbers the tickets.
+    /// The number of the next permit.
     next: AtomicU64,
     queues: Mutex<BTreeMap<Key, VecDeque<QueueEntry>>>,
 }
@@ -62,7 +62,9 @@ impl KeyQueues {
             queues.remove(key);
         }
         drop(queues);
-        next.into_iter().for_each(Waker::wake);
+        if let Some(waker) = next {
+            waker.wake();
+        }
     }
 }
 
@@ -71,7 +73,7 @@ impl QueuePermit {
         &self.key
     }
 
-    /// Waits for the head of the queue.
+    /// Waits until this permit is at the head of its queue.
     pub(crate) async fn wait(&self) {
         poll_fn(|cx| {
             let mut queues = self.key_queues.lock();
@@ -90,11 +92,11 @@ impl QueuePermit {
     }
 }
 
-/// The index of a ticket. Numbers are assigned under the lock of the queues, so each queue is
-/// sorted.
+/// The index of a permit's entry. Numbers are assigned under the lock of the queues, so each queue
+/// is sorted.
 fn find(queue: &VecDeque<QueueEntry>, number: u64) -> Option<usize> {
     queue
-        .binary_search_by_key(&number, |ticket| ticket.number)
+        .binary_search_by_key(&number, |entry| entry.number)
         .ok()
 }
 
@@ -118,14 +120,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn turns_come_in_the_order_of_arrival() {
+    fn permits_of_a_key_are_granted_in_the_order_of_arrival() {
         let key_queues = Arc::<KeyQueues>::default();
         let is_first = |permit: &QueuePermit| permit.wait().now_or_never().is_some();
         let [first, second, third] = ["k", "k", "k"].map(|key| key_queues.enter(key.into()));
         let other = key_queues.enter("l".into());
         assert!(is_first(&first) && is_first(&other));
         assert!(!is_first(&second) && !is_first(&third));
-        // One that leaves early is no obstacle.
+        // A permit that is dropped while it waits does not block later ones.
         drop(second);
         assert!(!is_first(&third));
         drop(first);

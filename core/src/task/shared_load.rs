@@ -108,29 +108,37 @@ where
                     is_past_grace: false,
                 }
             });
-            table.unattended -= usize::from(load.waiters == 0);
+            if load.waiters == 0 {
+                table.unattended -= 1;
+            }
             load.waiters += 1;
             load.outcome.clone()
         };
+
         let handle = |key| LoadHandle {
             loads: self.clone(),
             key,
             outcome: outcome.clone(),
         };
         if let Some(registration) = registration {
-            let running = RunningLoad(handle(key.clone()));
+            let running = RunningLoad {
+                handle: handle(key.clone()),
+            };
             outcome.spawn(io, label, move |io| async move {
                 let result = Abortable::new(running.run(io, work), registration).await;
-                // Before the waiters wake: a caller that comes after this result must get a newer
-                // one.
+                // The load leaves the table before its waiters wake, so that a later caller gets a
+                // newer result.
                 drop(running);
                 result.ok()
             });
         }
-        let waiter = LoadWaiter(handle(key));
+
+        let waiter = LoadWaiter {
+            handle: handle(key),
+        };
         async move {
             let waiter = waiter;
-            waiter.0.outcome.wait().await?.ok_or(Dropped)
+            waiter.handle.outcome.wait().await?.ok_or(Dropped)
         }
     }
 }
@@ -152,24 +160,31 @@ impl<K: Ord, V> LoadHandle<K, V> {
         let Some(load) = load.filter(|load| Arc::ptr_eq(&load.outcome, &self.outcome)) else {
             return;
         };
-        table.unattended -= usize::from(load.waiters == 0);
+        if load.waiters == 0 {
+            table.unattended -= 1;
+        }
         let is_done = change(load);
         let may_be_unattended = !load.is_past_grace && table.unattended < self.loads.unattended_max;
         if !is_done && (load.waiters > 0 || may_be_unattended) {
-            table.unattended += usize::from(load.waiters == 0);
+            if load.waiters == 0 {
+                table.unattended += 1;
+            }
             return;
         }
+
         let ended = table.running.remove(&self.key);
         drop(guard);
-        // Outside of the lock: it wakes the task.
-        if let Some(ended) = ended.filter(|_| !is_done) {
+        // The abort wakes the task, so it must follow the release of the lock.
+        if !is_done && let Some(ended) = ended {
             ended.abort.abort();
         }
     }
 }
 
 /// The task of a load, which leaves the table when this is dropped.
-struct RunningLoad<K: Ord, V>(LoadHandle<K, V>);
+struct RunningLoad<K: Ord, V> {
+    handle: LoadHandle<K, V>,
+}
 
 impl<K: Ord, V> RunningLoad<K, V> {
     async fn run<Fut: Future<Output = V>>(
@@ -179,9 +194,9 @@ impl<K: Ord, V> RunningLoad<K, V> {
     ) -> V {
         let io = Arc::new(io);
         let grace = async {
-            let until = io.began() + self.0.loads.grace_period;
+            let until = io.began() + self.handle.loads.grace_period;
             io.sleep_until(until, Why::CallerDeadline).await;
-            self.0.update(|load| {
+            self.handle.update(|load| {
                 load.is_past_grace = true;
                 false
             });
@@ -195,15 +210,17 @@ impl<K: Ord, V> RunningLoad<K, V> {
 
 impl<K: Ord, V> Drop for RunningLoad<K, V> {
     fn drop(&mut self) {
-        self.0.update(|_| true);
+        self.handle.update(|_| true);
     }
 }
 
-struct LoadWaiter<K: Ord, V>(LoadHandle<K, V>);
+struct LoadWaiter<K: Ord, V> {
+    handle: LoadHandle<K, V>,
+}
 
 impl<K: Ord, V> Drop for LoadWaiter<K, V> {
     fn drop(&mut self) {
-        self.0.update(|load| {
+        self.handle.update(|load| {
             load.waiters -= 1;
             false
         });
@@ -224,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_loads_outlive_their_waiters_and_the_others_do_not() {
+    fn loads_outlive_their_waiters_only_up_to_the_limit() {
         let test = TestDriver::idle();
         let driver: Arc<dyn Driver> = test.clone();
         let io = Io::new(&driver, "caller");
@@ -244,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_load_that_is_dropped_fails_its_waiters_and_leaves_no_trace() {
+    fn a_dropped_load_fails_its_waiters_and_is_removed() {
         let test = TestDriver::idle();
         let driver: Arc<dyn Driver> = test.clone();
         let io = Io::new(&driver, "caller");

@@ -60,16 +60,16 @@ where
         F: FnOnce(Io<'static>) -> Fut + Send + 'static,
         Fut: Future<Output = V> + Send + 'static,
     {
-        let (flight, first) = self.enter(&key);
-        if first {
+        let (flight, is_new) = self.enter(&key);
+        if is_new {
             let entry = FlightEntry {
                 flights: self.clone(),
                 key,
             };
             flight.spawn(io, label, move |io| async move {
                 let result = work(io).await;
-                // Before the flight ends: a caller that comes after this result must get a newer
-                // one.
+                // The flight leaves the table before it ends, so that a later caller gets a newer
+                // result.
                 drop(entry);
                 result
             });
@@ -77,6 +77,7 @@ where
         async move { flight.wait().await }
     }
 
+    /// Returns the flight of `key`, and whether this call has created it.
     fn enter(&self, key: &K) -> (Arc<Flight<V>>, bool) {
         let mut running = self.running.lock();
         match running.get(key) {
@@ -109,7 +110,7 @@ struct Wakers {
 }
 
 impl Wakers {
-    fn free_slot(&mut self) -> usize {
+    fn allocate_slot(&mut self) -> usize {
         self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
             self.slots.len() - 1
@@ -131,7 +132,7 @@ impl<V: Clone> FlightWaiter<'_, V> {
                 Poll::Ready(result.clone())
             }
             FlightState::Running(wakers) => {
-                let slot = *self.slot.get_or_insert_with(|| wakers.free_slot());
+                let slot = *self.slot.get_or_insert_with(|| wakers.allocate_slot());
                 match &mut wakers.slots[slot] {
                     Some(known) => known.clone_from(waker),
                     free => *free = Some(waker.clone()),
@@ -171,11 +172,13 @@ impl<V: Clone + Send + 'static> Flight<V> {
         F: FnOnce(Io<'static>) -> Fut + Send + 'static,
         Fut: Future<Output = V> + Send + 'static,
     {
-        let guard = CompletionGuard(self.clone());
+        let guard = CompletionGuard {
+            flight: self.clone(),
+        };
         io.spawn(label, move |io| async move {
             let guard = guard;
             let result = work(io.awaited()).await;
-            guard.0.end(Ok(result));
+            guard.flight.end(Ok(result));
         });
     }
 }
@@ -205,19 +208,21 @@ impl<V: Clone> Flight<V> {
 
 /// Ends a flight whose work is dropped before its end.
 #[derive(Default)]
-pub(crate) struct CompletionGuard<V: Clone>(Arc<Flight<V>>);
+pub(crate) struct CompletionGuard<V: Clone> {
+    flight: Arc<Flight<V>>,
+}
 
 impl<V: Clone> CompletionGuard<V> {
     /// The flight that ends when this guard is dropped.
     pub(crate) fn flight(&self) -> Arc<Flight<V>> {
-        self.0.clone()
+        self.flight.clone()
     }
 }
 
 impl<V: Clone> Drop for CompletionGuard<V> {
     fn drop(&mut self) {
-        if matches!(*self.0.state.lock(), FlightState::Running(_)) {
-            self.0.end(Err(Dropped));
+        if matches!(*self.flight.state.lock(), FlightState::Running(_)) {
+            self.flight.end(Err(Dropped));
         }
     }
 }
@@ -265,7 +270,8 @@ mod tests {
     #[test]
     fn concurrent_callers_share_one_run_and_later_ones_start_another() {
         let (test, driver) = driver();
-        let (io, flights) = (Io::new(&driver, "caller"), Arc::default());
+        let io = Io::new(&driver, "caller");
+        let flights = Arc::default();
         {
             let mut first = pin!(call(&io, &flights, 1));
             assert!(first.as_mut().now_or_never().is_none());
@@ -284,9 +290,10 @@ mod tests {
     }
 
     #[test]
-    fn work_that_is_dropped_fails_its_waiters_and_leaves_no_trace() {
+    fn dropped_work_fails_its_waiters_and_is_removed() {
         let (test, driver) = driver();
-        let (io, flights) = (Io::new(&driver, "caller"), Arc::default());
+        let io = Io::new(&driver, "caller");
+        let flights = Arc::default();
         let mut waiting = pin!(call(&io, &flights, 1));
         assert!(waiting.as_mut().now_or_never().is_none());
         drop(test.take_tasks());

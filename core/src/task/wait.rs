@@ -99,9 +99,10 @@ pub(crate) async fn sleep(io: &Io<'_>, time: Duration, why: Why) -> Result<()> {
     if !time.is_zero() {
         io.sleep_until(until, why).await;
     }
-    match io.now() < until {
-        true => Err(Error::Closed),
-        false => Ok(()),
+    if io.now() < until {
+        Err(Error::Closed)
+    } else {
+        Ok(())
     }
 }
 
@@ -109,9 +110,10 @@ pub(crate) async fn sleep(io: &Io<'_>, time: Duration, why: Why) -> Result<()> {
 pub(crate) async fn yield_now() {
     let mut has_yielded = false;
     let once = std::future::poll_fn(|cx| {
-        if std::mem::replace(&mut has_yielded, true) {
+        if has_yielded {
             return std::task::Poll::Ready(());
         }
+        has_yielded = true;
         cx.waker().wake_by_ref();
         std::task::Poll::Pending
     });
