@@ -126,13 +126,27 @@ pub(super) struct HealthMachine {
     missed: [Option<Instant>; 2],
     pub(super) slowness: SlownessSignals,
     pub(super) is_unresponsive: bool,
-    /// The result of the last health check and its cause, if it has failed.
-    pub(super) loss: Option<(Liveness, Error)>,
+    /// Set if the last health check has failed.
+    pub(super) loss: Option<StoreLoss>,
     /// Set in the states `Unresponsive` and `Lost`.
     watch: Option<ProbeTimes>,
     passed_check: Option<PassedCheck>,
-    /// The last reported reason, and the time at which the avoidance began.
-    reported: Option<(AvoidReason, Instant)>,
+    reported: Option<ReportedAvoidance>,
+}
+
+/// The result of a failed health check.
+#[derive(Debug)]
+pub(super) struct StoreLoss {
+    pub(super) liveness: Liveness,
+    pub(super) cause: Error,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ReportedAvoidance {
+    /// The last reported reason.
+    reason: AvoidReason,
+    /// The start of the avoidance.
+    since: Instant,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -171,6 +185,7 @@ impl HealthMachine {
         if after == before {
             return Probed::Unchanged;
         }
+
         let lasted = self
             .watch
             .map_or(Duration::ZERO, |watch| now.since(watch.since));
@@ -181,7 +196,7 @@ impl HealthMachine {
         };
         self.watch = matches!(after, State::Unresponsive | State::Lost).then_some(times);
         match &self.loss {
-            Some((_, cause)) => Probed::Lost(cause.clone()),
+            Some(loss) => Probed::Lost(loss.cause.clone()),
             None if before == State::Lost => Probed::Back(lasted),
             None => Probed::Unchanged,
         }
@@ -193,7 +208,7 @@ impl HealthMachine {
                 let missed = &mut self.missed[access as usize];
                 *missed = Some(sent_at).max(*missed);
             }
-            // An earlier request may have been served before the store fell sick.
+            // An earlier request may have been served before the store began to fail.
             Signal::Served(access, sent_at) => {
                 self.missed[access as usize].take_if(|missed| *missed <= sent_at);
             }
@@ -211,7 +226,10 @@ impl HealthMachine {
             } => {
                 debug_assert_ne!(found, Liveness::Reachable);
                 if self.passed_check.is_none_or(|passed| passed.ended <= began) {
-                    self.loss = Some((found, cause));
+                    self.loss = Some(StoreLoss {
+                        liveness: found,
+                        cause,
+                    });
                 }
             }
             Signal::CheckPassed { began } => {
@@ -247,7 +265,10 @@ impl HealthMachine {
 
     pub(super) fn claim_probe(&mut self, now: Instant, gap: Duration) -> Option<DueProbe> {
         let watch = self.watch.as_mut()?;
-        let after = Some(now.since(watch.probed_at)).filter(|after| *after >= gap)?;
+        let after = now.since(watch.probed_at);
+        if after < gap {
+            return None;
+        }
         watch.probed_at = now;
         watch.probes = watch.probes.wrapping_add(1);
         Some(DueProbe {
@@ -274,16 +295,16 @@ impl HealthMachine {
             State::Suspected => return None,
             State::Healthy => None,
         };
-        let since = self.reported.map_or(now, |(_, since)| since);
-        if reason == self.reported.map(|(reason, _)| reason) || reason == Some(AvoidReason::Failed)
-        {
+
+        let since = self.reported.map_or(now, |reported| reported.since);
+        if reason == self.reported.map(|it| it.reason) || reason == Some(AvoidReason::Failed) {
             return None;
         }
-        self.reported = reason.map(|reason| (reason, since));
-        Some(reason.map_or(
-            AvoidanceChange::Ended(now.since(since)),
-            AvoidanceChange::Began,
-        ))
+        self.reported = reason.map(|reason| ReportedAvoidance { reason, since });
+        Some(match reason {
+            Some(reason) => AvoidanceChange::Began(reason),
+            None => AvoidanceChange::Ended(now.since(since)),
+        })
     }
 }
 

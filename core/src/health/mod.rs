@@ -37,10 +37,11 @@ pub(crate) struct StoreHealth {
     reads: AtomicU64,
     /// Their total duration.
     reads_us: AtomicU64,
-    /// The shortest time in which it has served such a read, in microseconds; 0 before the first.
+    /// The shortest time in which the store has served such a read, in microseconds; 0 before the
+    /// first.
     fastest_us: AtomicU64,
     /// Milliseconds on the driver's clock at which it last responded to unattended work.
-    cleanup_ms: AtomicU64,
+    unattended_ms: AtomicU64,
 }
 
 /// The parts of the machine's state that requests read without its lock. Written under that lock.
@@ -58,11 +59,12 @@ impl StoreHealth {
     pub(crate) fn on(&self, signal: Signal, now: Instant) -> Probed {
         let mut machine = self.machine.lock();
         let change = machine.on(signal, now);
+
         let copy = &self.copy;
         let liveness = machine
             .loss
             .as_ref()
-            .map_or(Liveness::Reachable, |(found, _)| *found);
+            .map_or(Liveness::Reachable, |loss| loss.liveness);
         copy.liveness.store(liveness as u8, Ordering::Release);
         copy.is_unresponsive
             .store(machine.is_unresponsive, Ordering::Relaxed);
@@ -102,7 +104,7 @@ impl StoreHealth {
             || self.copy.is_unresponsive.load(Ordering::Relaxed)
     }
 
-    /// Whether it is unresponsive or lost.
+    /// Whether the store is unresponsive or lost.
     pub(crate) fn is_out_of_service(&self) -> bool {
         self.copy.is_unresponsive.load(Ordering::Relaxed) || self.liveness() != Liveness::Reachable
     }
@@ -110,7 +112,7 @@ impl StoreHealth {
     /// The cause of the store's outage, if it is not reachable.
     pub(crate) fn loss(&self) -> Option<Error> {
         let machine = self.machine.lock();
-        machine.loss.as_ref().map(|(_, cause)| cause.clone())
+        machine.loss.as_ref().map(|loss| loss.cause.clone())
     }
 
     /// The last slow score that the store has reported.
@@ -129,17 +131,19 @@ impl StoreHealth {
         self.machine.lock().needed_probe(now)
     }
 
-    /// The start of its state, if it is unresponsive or lost.
+    /// The start of its state, if the store is unresponsive or lost.
     pub(crate) fn watched_since(&self) -> Option<Instant> {
         self.machine.lock().watched_since()
     }
 
-    /// Records the start of a probe, if it is unresponsive or lost, and had none within `gap`.
+    /// Records the start of a probe, if the store is unresponsive or lost, and had none within
+    /// `gap`.
     pub(crate) fn claim_probe(&self, now: Instant, gap: Duration) -> Option<DueProbe> {
         self.machine.lock().claim_probe(now, gap)
     }
 
-    /// The timeout of a health check. It exceeds the `usual` one if the store has lately needed more.
+    /// The timeout of a health check. It exceeds the `usual` one if the store has lately needed
+    /// more.
     pub(crate) fn check_timeout(&self, usual: Duration, now: Instant) -> Duration {
         self.machine.lock().check_timeout(usual, now)
     }
@@ -149,18 +153,18 @@ impl StoreHealth {
         self.machine.lock().take_change(now)
     }
 
-    /// The store has responded to work that no caller waits for.
+    /// Records that the store has responded to work that no caller waits for.
     pub(crate) fn on_unattended_response(&self, now: Instant) {
         // Written rarely, since all threads read this cache line.
-        if now.as_millis() >= self.cleanup_ms.load(Ordering::Relaxed) + 100 {
-            self.cleanup_ms.store(now.as_millis(), Ordering::Relaxed);
+        if now.as_millis() >= self.unattended_ms.load(Ordering::Relaxed) + UNATTENDED_PRECISION_MS {
+            self.unattended_ms.store(now.as_millis(), Ordering::Relaxed);
         }
     }
 
     /// The time of the last [`on_unattended_response`](Self::on_unattended_response), up to 100 ms
     /// early.
     pub(crate) fn last_unattended_response(&self) -> Instant {
-        Instant::from_millis(self.cleanup_ms.load(Ordering::Relaxed))
+        Instant::from_millis(self.unattended_ms.load(Ordering::Relaxed))
     }
 
     /// Records the duration of a read that could have gone to another store.
@@ -170,7 +174,8 @@ impl StoreHealth {
         self.reads_us.fetch_add(us, Ordering::Relaxed);
     }
 
-    /// Records that it has served such a read. A race may lose a value, which a later read repairs.
+    /// Records that the store has served such a read. A race may lose a value, which a later read
+    /// repairs.
     pub(crate) fn on_read_served(&self, elapsed: Duration) {
         let us = u64::try_from(elapsed.as_micros())
             .unwrap_or(u64::MAX)
@@ -181,7 +186,7 @@ impl StoreHealth {
         }
     }
 
-    /// The shortest time in which it has served such a read; zero before the first.
+    /// The shortest time in which the store has served such a read; zero before the first.
     pub(crate) fn fastest_read(&self) -> Duration {
         Duration::from_micros(self.fastest_us.load(Ordering::Relaxed))
     }
@@ -207,5 +212,7 @@ pub(crate) fn compare<'a>(stores: impl Iterator<Item = &'a StoreHealth>, now: In
 
 /// The fewest reads in a round that give a usable mean.
 const READS_MIN: u64 = 10;
+/// The precision of the time of a store's last response to unattended work.
+const UNATTENDED_PRECISION_MS: u64 = 100;
 const REACHABLE: u8 = Liveness::Reachable as u8;
 const UNREACHABLE: u8 = Liveness::Unreachable as u8;

@@ -68,8 +68,14 @@ pub(super) struct SlownessSignals {
     late_threshold: Duration,
     /// Its read latency in rounds below the threshold.
     usual: Option<Duration>,
-    /// Its slow score, and the time of that report.
-    score: Option<(u8, Instant)>,
+    score: Option<ScoreReport>,
+}
+
+/// A slow score, and the time at which the store reported it.
+#[derive(Clone, Copy, Debug)]
+struct ScoreReport {
+    score: u8,
+    at: Instant,
 }
 
 impl SlownessSignals {
@@ -87,7 +93,10 @@ impl SlownessSignals {
         if now < self.late_until {
             return Some(AvoidReason::Latency);
         }
-        self.marked_for.filter(|_| now < self.marked_until)
+        if now < self.marked_until {
+            return self.marked_for;
+        }
+        None
     }
 
     /// Whether the client's own signals mark the store as slow, whatever its score.
@@ -101,7 +110,7 @@ impl SlownessSignals {
     }
 
     pub(super) fn score(&self) -> Option<u8> {
-        self.score.map(|(score, _)| score)
+        self.score.map(|report| report.score)
     }
 
     pub(super) fn mark(&mut self, reason: AvoidReason, now: Instant) {
@@ -115,7 +124,7 @@ impl SlownessSignals {
     /// The time until which the slow score applies without a new report.
     fn score_until(&self) -> Instant {
         match self.score {
-            Some((score, at)) if score >= SLOW_SCORE => {
+            Some(ScoreReport { score, at }) if score >= SLOW_SCORE => {
                 let above = u32::from(score - SLOW_SCORE);
                 at + (SCORE_POINT * above).max(SCORE_FRESH)
             }
@@ -125,10 +134,13 @@ impl SlownessSignals {
 
     pub(super) fn on_slow_score(&mut self, score: u8, now: Instant) {
         // Two connections can deliver an old and a new score in either order.
-        let is_other = |(last, at)| last != score && now.since(at) < SCORE_INTERVAL;
-        if !self.score.is_some_and(is_other) {
-            self.score = Some((score, now));
+        if let Some(last) = self.score
+            && last.score != score
+            && now.since(last.at) < SCORE_INTERVAL
+        {
+            return;
         }
+        self.score = Some(ScoreReport { score, at: now });
     }
 
     pub(super) fn on_round(&mut self, mean: Duration, typical: Option<Duration>, now: Instant) {
@@ -162,9 +174,9 @@ const SCORE_POINT: Duration = Duration::from_secs(3);
 /// The time for which a failure marks a store as slow.
 const SLOW_MARK: Duration = Duration::from_secs(15);
 
-/// A slow store has at least this multiple of the typical latency,
+/// A slow store has at least this multiple of the typical latency.
 const LATE_FACTOR: u32 = 3;
-/// and exceeds the typical latency by at least this much.
+/// A slow store also exceeds the typical latency by at least this much.
 const LATE_MIN: Duration = Duration::from_millis(10);
 /// A latency that is slow whatever the typical one is.
 const LATE_ALWAYS: Duration = Duration::from_secs(30);

@@ -9,12 +9,12 @@ fn secs(after: u64) -> Instant {
     NOW + Duration::from_secs(after)
 }
 
-/// A round in which each store answers ten reads in so many milliseconds each; 0 for no reads.
+/// A round in which each store serves ten reads in this many milliseconds each; 0 for no reads.
 fn round(stores: &[StoreHealth], ms: &[u64], now: Instant) -> Vec<bool> {
     for (store, ms) in stores.iter().zip(ms) {
-        (0..10)
-            .filter(|_| *ms > 0)
-            .for_each(|_| store.on_read(Duration::from_millis(*ms)));
+        if *ms > 0 {
+            (0..10).for_each(|_| store.on_read(Duration::from_millis(*ms)));
+        }
     }
     compare(stores.iter(), now);
     stores.iter().map(|store| store.is_slow(now)).collect()
@@ -25,7 +25,7 @@ fn score(store: &StoreHealth) -> Option<u8> {
 }
 
 #[test]
-fn a_store_is_late_by_comparison() {
+fn a_store_is_slow_if_its_latency_is_far_above_the_median() {
     for (ms, slow) in [
         (vec![20, 20, 220], vec![false, false, true]),
         (vec![20, 220, 220], vec![false; 3]),
@@ -33,21 +33,21 @@ fn a_store_is_late_by_comparison() {
         // Three times as long, but not by much.
         (vec![1, 1, 9], vec![false; 3]),
         (vec![20, 20, 59], vec![false; 3]),
-        // Nobody to compare with.
+        // There is no other store to compare with.
         (vec![0, 220, 0], vec![false; 3]),
         (vec![0, 30_000, 0], vec![false, true, false]),
     ] {
         let stores: Vec<_> = ms.iter().map(|_| StoreHealth::default()).collect();
         assert_eq!(round(&stores, &ms, NOW), slow, "{ms:?}");
     }
-    // A few reads say nothing.
+    // Too few reads give no mean.
     let stores = [StoreHealth::default(), StoreHealth::default()];
     stores[1].on_read(Duration::from_secs(20));
     assert_eq!(round(&stores, &[20, 0], NOW), [false, false]);
 }
 
 #[test]
-fn a_store_without_others_is_compared_with_its_past() {
+fn a_single_store_is_compared_with_its_own_earlier_latency() {
     let stores = [StoreHealth::default()];
     assert_eq!(round(&stores, &[20], NOW), [false]);
     assert_eq!(round(&stores, &[220], secs(10)), [true]);
@@ -59,7 +59,7 @@ fn a_store_without_others_is_compared_with_its_past() {
 }
 
 #[test]
-fn a_late_store_is_avoided_until_it_answers_in_time() {
+fn a_slow_store_is_avoided_until_it_responds_in_time() {
     let stores = [StoreHealth::default(), StoreHealth::default()];
     let slow = &stores[1];
     round(&stores, &[20, 220], NOW);
