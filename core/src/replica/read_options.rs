@@ -102,12 +102,12 @@ impl ReadOptions {
     /// Checks that the options can work together in reads of `version`. Fails with an
     /// [`Error::InvalidArgument`] that names the options.
     pub(crate) fn check(&self, version: Timestamp) -> Result<()> {
-        let leader = matches!(self.replicas, ReplicaChoice::Fixed(ReplicaRead::Leader));
-        let mixed = matches!(self.replicas, ReplicaChoice::Fixed(ReplicaRead::Mixed));
+        let is_leader = matches!(self.replicas, ReplicaChoice::Fixed(ReplicaRead::Leader));
+        let is_mixed = matches!(self.replicas, ReplicaChoice::Fixed(ReplicaRead::Mixed));
         let only_leader = self.is_for_leaders();
-        let wrong = if self.stale_read && version == Timestamp::MAX {
+        let message = if self.stale_read && version == Timestamp::MAX {
             "a stale read needs the version of a timestamp; Timestamp::MAX is none"
-        } else if self.stale_read && !leader && !mixed {
+        } else if self.stale_read && !is_leader && !is_mixed {
             "a stale read may go to any replica: it can't be combined with another choice of replicas"
         } else if only_leader && !self.labels.is_empty() {
             "labels choose among replicas, but only leaders are read: set ReplicaRead::Mixed as well"
@@ -123,7 +123,7 @@ impl ReadOptions {
         } else {
             return Ok(());
         };
-        Err(Error::invalid_argument(wrong))
+        Err(Error::invalid_argument(message))
     }
 
     /// Whether the options allow only the leader to serve reads.

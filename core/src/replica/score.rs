@@ -60,11 +60,11 @@ impl Candidate {
         if self.matches {
             score |= LABEL_MATCH;
         }
-        score |= match self.is_leader {
-            true => self.leader_score(criteria),
-            false if !criteria.learner_only || self.is_learner => NORMAL_PEER,
-            false => 0,
-        };
+        if self.is_leader {
+            score |= self.leader_score(criteria);
+        } else if !criteria.learner_only || self.is_learner {
+            score |= NORMAL_PEER;
+        }
         if self.attempts == 0 {
             score |= NOT_ATTEMPTED;
         }
@@ -72,6 +72,7 @@ impl Candidate {
     }
 
     fn is_candidate(&self, criteria: &Criteria) -> bool {
+        // A follower that was not ready for a stale read may still serve a replica read.
         let attempts_max = if self.data_not_ready && !self.is_leader {
             2
         } else {
@@ -86,12 +87,18 @@ impl Candidate {
     }
 
     fn leader_score(&self, criteria: &Criteria) -> u8 {
-        match (criteria.prefer_leader, criteria.try_leader) {
-            (true, _) if self.is_slow => NORMAL_PEER,
-            (true, _) => PREFER_LEADER,
-            (false, true) if criteria.has_labels => PREFER_LEADER,
-            (false, true) => NORMAL_PEER,
-            (false, false) => 0,
+        if criteria.prefer_leader {
+            if self.is_slow {
+                NORMAL_PEER
+            } else {
+                PREFER_LEADER
+            }
+        } else if !criteria.try_leader {
+            0
+        } else if criteria.has_labels {
+            PREFER_LEADER
+        } else {
+            NORMAL_PEER
         }
     }
 }
@@ -121,7 +128,7 @@ mod tests {
         value
     }
 
-    /// After so many attempts that failed with `DataIsNotReady`.
+    /// The candidate after this many attempts that failed with `DataIsNotReady`.
     fn not_ready(candidate: Candidate, attempts: u32) -> Candidate {
         Candidate {
             attempts,
@@ -132,7 +139,8 @@ mod tests {
 
     #[test]
     fn replica_selector_calculate_score() {
-        let (leader, follower) = (fresh(true), fresh(false));
+        let leader = fresh(true);
+        let follower = fresh(false);
         let slow = |candidate: Candidate| with(candidate, |it| it.is_slow = true);
         let elsewhere = with(leader, |it| it.matches = false);
         let learner = with(follower, |it| it.is_learner = true);
@@ -188,8 +196,9 @@ mod tests {
     }
 
     #[test]
-    fn who_is_no_candidate() {
-        let (leader, follower) = (fresh(true), fresh(false));
+    fn a_failed_exhausted_or_busy_replica_has_no_score() {
+        let leader = fresh(true);
+        let follower = fresh(false);
         let idle = Criteria::idle_within(Duration::from_millis(10));
         let plain = Criteria::default();
         let prefer = with(plain, |it| it.prefer_leader = true);

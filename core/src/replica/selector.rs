@@ -33,11 +33,11 @@ pub(crate) struct SelectedReplica<'a> {
     pub(crate) via: Option<Via>,
     /// Whether the peer is the cached leader.
     pub(crate) is_leader: bool,
-    /// The flag of the request's context.
+    /// Whether the request's context marks it as a replica read.
     pub(crate) replica_read: bool,
-    /// The flag of the request's context.
+    /// Whether the request's context marks it as a stale read.
     pub(crate) stale_read: bool,
-    /// For the request's context; zero for none.
+    /// The busy threshold in the request's context; zero for none.
     pub(crate) busy_threshold_ms: u32,
     /// The backoff before this attempt: the store was busy at its last one.
     pub(crate) backoff: Option<Box<DeferredBackoff>>,
@@ -106,6 +106,7 @@ pub(crate) struct Selector<'a> {
     pub(super) target: Option<Choice>,
     /// Allows one more attempt although the region has been invalidated.
     once_more: bool,
+    /// The deferred backoffs, by store id.
     pub(super) deferred: Vec<(u64, DeferredBackoff)>,
     /// The index of the cached leader when the current attempt was selected.
     known_leader: u32,
@@ -246,13 +247,15 @@ impl<'a> Selector<'a> {
     /// [`longest_deferred`](Selector::longest_deferred), then locate the region again.
     pub(crate) fn next(&mut self, now: Instant) -> Option<SelectedReplica<'a>> {
         self.target = None;
-        if !std::mem::take(&mut self.once_more) && !self.region.is_valid(now) {
+        let once_more = std::mem::take(&mut self.once_more);
+        if !once_more && !self.region.is_valid(now) {
             // The region may have expired during backoff. The cache uses the time of the last
             // request, and would return it again.
             self.failure = SelectorFailure::Invalid;
             self.region.invalidate(InvalidReason::Other, now);
             return None;
         }
+
         self.attempts += 1;
         let choice = match self.options.read_type {
             ReplicaRead::Leader => self.leader_path(now),
@@ -266,6 +269,7 @@ impl<'a> Selector<'a> {
             self.region.invalidate(InvalidReason::Other, now);
             return None;
         }
+
         let peer = &self.region().peers()[choice.index];
         let Some(endpoint) = peer.store.borrow_endpoint() else {
             // The store was removed from the cluster, and the region has moved.
@@ -282,6 +286,7 @@ impl<'a> Selector<'a> {
             }
             None => None,
         };
+
         self.replicas[choice.index].attempts += 1;
         self.stays_stale = choice.stale_read;
         self.target = Some(choice);
@@ -303,10 +308,12 @@ impl<'a> Selector<'a> {
 
     /// The unreachable stores that the next attempt might use otherwise.
     pub(crate) fn lost_stores(&self) -> impl Iterator<Item = &'a Arc<StoreEntry>> + use<'a> {
-        let (peers, leader) = (self.region.peers(), self.region.leader_index());
-        let peers = match self.attempts == 0 && self.options.read_type == ReplicaRead::Leader {
-            true => &peers[leader..=leader],
-            false => peers,
+        let peers = self.region.peers();
+        let leader = self.region.leader_index();
+        let peers = if self.attempts == 0 && self.options.read_type == ReplicaRead::Leader {
+            &peers[leader..=leader]
+        } else {
+            peers
         };
         let stores = peers.iter().map(|peer| &peer.store);
         stores.filter(|store| store.liveness() != Liveness::Reachable)
@@ -431,6 +438,7 @@ impl<'a> Selector<'a> {
         }
     }
 
+    /// Chooses the leader, or another replica if the leader is busy or not usable.
     fn leader_path(&mut self, now: Instant) -> Option<Choice> {
         let leader = self.region.leader_index();
         let replica_read = |index| Choice {
@@ -442,6 +450,7 @@ impl<'a> Selector<'a> {
             let direct = Choice::direct(leader, self.stays_stale);
             return Some(Choice { proxy, ..direct });
         }
+
         if self.is_usable(leader) {
             if self.avoids_busy() && self.is_busy(leader, now) {
                 let criteria = Criteria::idle_within(self.busy_threshold());
@@ -452,14 +461,18 @@ impl<'a> Selector<'a> {
             }
             return Some(Choice::direct(leader, self.stays_stale));
         }
+
         let index = self.best_or_give_up(&Criteria::default(), now)?;
         let leader_too_slow = self.replicas[leader].has(ReplicaFlag::DeadlineExceeded);
-        match self.options.is_read && leader_too_slow && !self.options.leader_only {
-            true => Some(replica_read(index)),
-            false => Some(Choice::direct(index, self.stays_stale)),
+        if self.options.is_read && leader_too_slow && !self.options.leader_only {
+            Some(replica_read(index))
+        } else {
+            Some(Choice::direct(index, self.stays_stale))
         }
     }
 
+    /// Chooses the replica with the best score. A stale read tries the leader on its second
+    /// attempt.
     fn mixed_path(&mut self, now: Instant) -> Option<Choice> {
         let leader = self.region.leader_index();
         if self.options.stale_read
@@ -469,6 +482,7 @@ impl<'a> Selector<'a> {
         {
             return Some(Choice::direct(leader, false));
         }
+
         let read_type = self.options.read_type;
         let criteria = Criteria {
             try_leader: matches!(read_type, ReplicaRead::Mixed | ReplicaRead::PreferLeader),
@@ -488,6 +502,7 @@ impl<'a> Selector<'a> {
             }
             None => self.best_or_give_up(&criteria, now)?,
         };
+
         let leader = self.region.leader_index();
         let (replica_read, stale_read) = if !self.options.stale_read {
             (self.options.is_read && index != leader, false)
@@ -542,7 +557,7 @@ impl<'a> Selector<'a> {
         match best.len() {
             0 => None,
             1 => Some(best[0]),
-            equals => Some(best[self.ties.draw(equals)]),
+            count => Some(best[self.ties.draw(count)]),
         }
     }
 
@@ -630,9 +645,10 @@ impl<'a> Selector<'a> {
         if self.region.peers()[index].store.liveness() != Liveness::Reachable {
             return Hint::Unreachable;
         }
-        match (self.hints_followed as usize) < self.replicas.len() + HINTS_BEYOND_REPLICAS {
-            true => Hint::Good { index },
-            false => Hint::Circular { index },
+        if (self.hints_followed as usize) < self.replicas.len() + HINTS_BEYOND_REPLICAS {
+            Hint::Good { index }
+        } else {
+            Hint::Circular { index }
         }
     }
 
@@ -707,22 +723,25 @@ impl<'a> Selector<'a> {
     }
 
     pub(super) fn take_deferred(&mut self, store: u64) -> Option<DeferredBackoff> {
-        let index = self.deferred.iter().position(|(of, _)| *of == store)?;
-        Some(self.deferred.remove(index).1)
+        let index = self.deferred.iter().position(|(id, _)| *id == store)?;
+        let (_, backoff) = self.deferred.remove(index);
+        Some(backoff)
     }
 }
 
 impl Ties<'_> {
-    fn draw(&self, equals: usize) -> usize {
+    fn draw(&self, count: usize) -> usize {
         match self {
-            Ties::Drawn(random) => random.below(equals as u64) as usize,
+            Ties::Drawn(random) => random.below(count as u64) as usize,
             #[cfg(test)]
             Ties::First => 0,
         }
     }
 }
 
+/// The most attempts of a request at one leader.
 const ATTEMPTS_MAX: u32 = 10;
+/// The longest total duration of these attempts.
 const TIME_MS_MAX: u32 = 50_000;
 /// The number of leader hints, beyond one for each replica, after which they count as circular.
 const HINTS_BEYOND_REPLICAS: usize = 2;

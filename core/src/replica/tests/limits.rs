@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::*;
 
 #[test]
-fn a_leader_that_takes_too_long_in_all_is_left() {
+fn another_replica_is_tried_after_the_time_limit_of_the_leader() {
     let world = World::new(&["write"]);
     let write = options(&["write"]);
     let mut selector = Selector::new(&world.region, write, &RANDOM);
@@ -49,8 +49,9 @@ fn a_failed_store_counts_once_and_makes_the_region_due_for_a_reload() {
 }
 
 #[test]
-fn equals_are_told_apart_by_the_seed() {
-    let (world, follower) = (World::new(&["follower"]), options(&["follower"]));
+fn the_seed_breaks_ties_between_replicas() {
+    let world = World::new(&["follower"]);
+    let follower = options(&["follower"]);
     assert_eq!(first_stores(&world, follower), [2, 3].into());
     assert_eq!(first_stores(&world, options(&["mixed"])), [1, 2, 3].into());
     let first = || first_store(&world, follower, 5);
@@ -61,7 +62,7 @@ proptest! {
     /// Whatever the errors: a request ends, its flags make sense, and no replica is tried a
     /// third time without a backoff or a hint in between.
     #[test]
-    fn every_request_ends_politely(
+    fn any_errors_lead_to_bounded_attempts_with_backoff(
         request in select(vec![
             "read", "read T", "read thr", "read leaderonly", "write", "follower", "mixed",
             "mixed @2", "prefer", "stale", "stale @3", "stale T", "learner",
@@ -73,7 +74,8 @@ proptest! {
     ) {
         let words: Vec<&str> = request.split_whitespace().collect();
         let world = World::new(&words);
-        let (options, random) = (options(&words), Random::new(seed));
+        let options = options(&words);
+        let random = Random::new(seed);
         let mut selector = Selector::new(&world.region, options, &random);
         let mut since_backoff = BTreeMap::new();
         let mut hints = 0;
@@ -113,7 +115,7 @@ proptest! {
 }
 
 #[test]
-fn latency_counts_for_reads_that_have_a_choice() {
+fn latency_is_recorded_only_for_reads_that_any_replica_can_serve() {
     for (request, is_slow) in [("read", false), ("mixed", true)] {
         let world = World::new(&[request]);
         let mut selector = Selector::new(&world.region, options(&[request]), &RANDOM);

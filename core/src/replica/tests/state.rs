@@ -1,4 +1,4 @@
-//! What a selector remembers between the attempts of a request.
+//! The state that a selector keeps between the attempts of a request.
 
 use super::*;
 
@@ -14,7 +14,8 @@ fn can_fast_retry() {
         assert_eq!(then, RetryDecision::Postpone(BackoffKind::TikvServerBusy));
     }
     // The leader gets all of its ten attempts.
-    let (world, busy) = (World::new(&["read"]), error("W"));
+    let world = World::new(&["read"]);
+    let busy = error("W");
     let mut selector = world.selector(&["read"]);
     for attempt in 1..=12 {
         selector.next(world.now).unwrap();
