@@ -22,15 +22,12 @@ mod api;
 mod backoff;
 mod base;
 mod call;
-mod client_options;
 mod cluster;
 mod commit;
 mod dispatch;
 mod feed;
 mod group;
 mod health;
-mod options;
-mod parity;
 mod pd;
 mod raw;
 mod replica;
@@ -45,9 +42,10 @@ use bytes::Bytes;
 use tikv_core::driver::Event;
 use tikv_core::wire::Command;
 use tikv_core::{
-    KvPair, ProtocolConfig, Result, Timestamp, Transaction, TransactionClient, TransactionOptions,
-    codec,
+    KvPair, ProtocolConfig, RawClient, Result, Timestamp, Transaction, TransactionClient,
+    TransactionOptions, codec,
 };
+use tikv_mock::Failure;
 use tikv_mock::cluster::ClusterState;
 use tikv_mock::cluster::inject::InjectedError;
 use tikv_mock::cluster::mvcc::lock::{KeyLock, Lock};
@@ -112,6 +110,19 @@ async fn client_with(
     let mut config = ProtocolConfig::default();
     change(&mut config);
     TransactionClient::connect_on(Arc::new(sim.driver()), sim.pd_endpoints(), config).await
+}
+
+/// A raw client with other options than the defaults.
+async fn raw_client_with(sim: &Sim, change: impl FnOnce(&mut ProtocolConfig)) -> Result<RawClient> {
+    let mut config = ProtocolConfig::default();
+    change(&mut config);
+    RawClient::connect_on(Arc::new(sim.driver()), sim.pd_endpoints(), config).await
+}
+
+/// Delays each request of this name by a second, and no others.
+fn delay_only(sim: &Sim, command: &'static str) {
+    clear_rules(sim);
+    fail(sim, command, Failure::Delay(SECOND));
 }
 
 /// Stores `old` in these keys, and returns a client with the default options.

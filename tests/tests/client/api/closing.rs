@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tikv_core::driver::Driver;
 use tikv_core::{Error, ProtocolConfig, TransactionClient, TransactionOptions};
 use tikv_tests::kit::Wrapper;
 
-use crate::{Requests, calm, lock_on, two_phase};
+use crate::{Requests, WAY, calm, lock_on, two_phase};
 
 #[test]
 fn a_commit_that_is_cut_off_is_reported_as_failed_only_if_it_is() {
@@ -168,6 +169,25 @@ fn periodic_work_ends_with_closing_and_no_work_starts_afterwards() {
             (spawned, 0)
         );
         assert_eq!(seen.take().len(), 0);
+        Ok(())
+    });
+}
+
+#[test]
+fn clones_learn_that_a_client_is_closed() {
+    calm(&[]).run(async |sim| {
+        let (client, raw) = (sim.client().await?, sim.cluster().raw_client().await?);
+        let clone = client.clone();
+        assert!(!clone.is_closed() && clone.closed().now_or_never().is_none());
+        let waiting = sim.spawn(async move {
+            clone.closed().await;
+            clone.is_closed()
+        });
+        sim.sleep(WAY).await;
+        client.close(WAY).await;
+        assert!(waiting.await && !raw.is_closed());
+        raw.clone().close(WAY).await;
+        assert!(raw.is_closed() && raw.closed().now_or_never().is_some());
         Ok(())
     });
 }

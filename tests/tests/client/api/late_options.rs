@@ -1,5 +1,6 @@
 //! Options that are set after a transaction has written.
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use tikv_core::txn::buffer::FlagOp;
@@ -9,7 +10,7 @@ use tikv_core::{
 };
 use tikv_mock::cluster::store::DiskUsage;
 
-use crate::{ClientRecord, calm, two_phase, until_locked, writing};
+use crate::{ClientRecord, WAY, calm, two_phase, until_locked, writing};
 
 #[track_caller]
 fn assert_invalid(result: Result<()>) {
@@ -154,6 +155,38 @@ fn options_that_cannot_take_effect_are_refused() {
 
         let body = async |txn: Transaction| txn.set_resolve_locks(false);
         assert_invalid(client.transact(body).await);
+        Ok(())
+    });
+}
+
+#[test]
+fn options_can_be_read_back() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let txn = client.begin().await?;
+        assert!(!txn.causal_consistency() && !txn.has_memory_hook());
+        assert_eq!(txn.disk_full(), DiskFullPolicy::NotAllowedOnFull);
+        assert_eq!((txn.commit_after(), txn.backoff_weight().get()), (None, 2));
+        assert_eq!(txn.snapshot().attempt_timeout(), None);
+
+        let (allowed, bound) = (DiskFullPolicy::AllowedOnAlmostFull, txn.start_timestamp());
+        txn.set_causal_consistency(true)?;
+        txn.set_memory_hook(|_| Ok(()))?;
+        txn.set_disk_full(allowed)?;
+        txn.set_commit_after(bound, WAY);
+        txn.set_backoff_weight(NonZeroU32::MIN);
+        txn.set_attempt_timeout(WAY);
+        assert!(txn.causal_consistency() && txn.has_memory_hook());
+        assert_eq!(txn.disk_full(), allowed);
+        assert_eq!(
+            (txn.commit_after(), txn.backoff_weight().get()),
+            (Some((bound, WAY)), 1)
+        );
+        assert_eq!(txn.snapshot().attempt_timeout(), Some(WAY));
+        assert_eq!(
+            client.with_disk_full(allowed).begin().await?.disk_full(),
+            allowed
+        );
         Ok(())
     });
 }

@@ -5,7 +5,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tikv_core::{Error, KeyRange, ProtocolConfig, Result, TransactionClient, TransactionOptions};
+use tikv_core::{
+    Error, Key, KeyRange, ProtocolConfig, Result, TransactionClient, TransactionOptions,
+};
 use tikv_mock::cluster::inject::InjectedError;
 use tikv_mock::cluster::region::errors::{entry_too_large, region_not_found};
 
@@ -271,6 +273,24 @@ fn a_region_without_an_operator_is_no_sign_of_another_pd_leader() {
         let (region, began) = (regions.locate("a").await?, sim.now());
         assert!(!regions.is_scattering(region.id).await?);
         assert_eq!(sim.now() - began, WAY * 2, "one request");
+        Ok(())
+    });
+}
+
+#[test]
+fn the_mock_splits_a_range_evenly() {
+    calm(&[]).run(async |sim| {
+        for key in ["a", "k0", "k1", "k2", "k3", "k4", "k5", "k6", "z"] {
+            sim.cluster().put(key, "1");
+        }
+        // Repeating it changes nothing.
+        for _ in 0..2 {
+            sim.cluster().split_evenly("k".."l", 3);
+            sim.cluster().split_evenly("z".., 5);
+            let found = sim.client().await?.regions().locate_range(..).await?;
+            let starts = Vec::from_iter(found.iter().map(|it| it.range.start().clone()));
+            assert_eq!(starts, ["", "k", "k3", "k5", "l", "z"].map(Key::from));
+        }
         Ok(())
     });
 }

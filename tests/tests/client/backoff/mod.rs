@@ -1,3 +1,4 @@
 //! Backoffs and retries.
 
 mod applications;
+mod without_retries;

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use tikv_core::{
-    Error, KeyRange, Keyspace, KvPair, ProtocolConfig, RawClient, ResourceGroup, Result, Scan,
-    Timestamp, TransactionClient, TransactionOptions,
+    Error, KeyMode, KeyRange, Keyspace, KvPair, ProtocolConfig, RawClient, ResourceGroup, Result,
+    Scan, Timestamp, TransactionClient, TransactionOptions,
 };
 use tikv_mock::cluster::commands::coprocessor_plugin::{CoprocessorPlugin, PluginRequest};
 use tikv_mock::sim::{SeededRun, Simulation};
 use tikv_mock::{Cluster, Failure};
 use tikv_proto::keyspacepb::KeyspaceState;
-use tikv_proto::{coprocessor, kvrpcpb};
+use tikv_proto::{coprocessor, kvrpcpb, pdpb};
 use tikv_tests::conformance;
 
 use crate::{Requests, calm, client_with, two_phase, writing};
@@ -664,5 +664,38 @@ fn an_end_of_many_0xff_bytes_is_a_key() {
         raw.delete_range(..&end).await?;
         assert_eq!(raw.scan(..).into_vec().await?, [KvPair::new(end, "1")]);
         Ok(())
+    });
+}
+
+#[test]
+fn both_clients_know_their_cluster_and_their_codec() {
+    calm(&[]).run(async |sim| {
+        let (client, raw) = (sim.client().await?, sim.raw_client().await?);
+        let members = client.pd().send(pdpb::GetMembersRequest::default()).await?;
+        let id = members.header.expect("it has a header").cluster_id;
+        assert_ne!(id, 0);
+        assert_eq!((client.cluster_id(), raw.cluster_id()), (id, id));
+        assert_eq!(client.codec().mode(), KeyMode::Txn);
+        assert_eq!(raw.codec().mode(), KeyMode::Raw);
+        assert_eq!(client.codec().keyspace_id(), None);
+        Ok(())
+    });
+}
+
+#[test]
+fn the_codec_of_a_client_gives_the_keys_that_the_cluster_has() {
+    let cluster = tikv_mock::Cluster::builder().keyspace("shop").start();
+    pollster::block_on(async {
+        let client = cluster.client().await.unwrap();
+        client.regions().split_at(["m"]).await.unwrap();
+        let codec = client.codec();
+        let id = codec.keyspace_id().expect("it has a keyspace");
+        let owner = Keyspace::of_key(&codec.encode_key(b"m"));
+        assert_eq!(owner, Some((Keyspace::Id(id), KeyMode::Txn)));
+        let bound = codec.encode_region_key(b"m");
+        let region = cluster.with(|it, _| it.regions().find(&bound).unwrap().meta.clone());
+        assert_eq!(region.start_key, bound.into_bytes());
+        let range = codec.decode_region_range(&region.start_key, &region.end_key);
+        assert_eq!(range, Ok(("m"..).into()));
     });
 }

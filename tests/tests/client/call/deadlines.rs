@@ -7,7 +7,10 @@ use tikv_core::{Error, ErrorKind, Timestamp};
 use tikv_mock::cluster::inject::InjectedError;
 use tikv_proto::{errorpb, kvrpcpb};
 
-use crate::{Requests, calm, keep_busy, leader_of, lock_on, two_phase, until_locked, writing};
+use crate::{
+    Requests, SECOND, calm, client_with, delay_only, keep_busy, leader_of, lock_on,
+    raw_client_with, two_phase, until_locked, writing,
+};
 
 const TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -188,6 +191,28 @@ fn a_call_can_have_more_time_for_retries_than_others() {
                 other => panic!("{other:?}"),
             }
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn the_timeout_applies_to_calls_until_another_is_set() {
+    calm(&[]).run(async |sim| {
+        let client = client_with(&sim, |it| it.timeout = Some(SECOND / 2)).await?;
+        let raw = raw_client_with(&sim, |it| it.timeout = Some(SECOND / 2)).await?;
+        delay_only(&sim, "Get");
+        let (txn, began) = (client.begin().await?, sim.now());
+        let error = txn.get("k").await.unwrap_err();
+        assert!(matches!(error, Error::DeadlineExceeded(_)), "{error}");
+        assert_eq!(sim.now() - began, SECOND / 2);
+        let patient = client.with_timeout(2 * SECOND).snapshot().await?;
+        assert_eq!(patient.get("k").await?, None);
+
+        delay_only(&sim, "RawGet");
+        let error = raw.get("k").await.unwrap_err();
+        assert!(matches!(error, Error::DeadlineExceeded(_)), "{error}");
+        let zero = client_with(&sim, |it| it.timeout = Some(Duration::ZERO)).await;
+        assert!(zero.unwrap_err().to_string().contains("timeout is 0"));
         Ok(())
     });
 }

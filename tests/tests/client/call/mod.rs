@@ -3,3 +3,4 @@
 mod composite_deadlines;
 mod deadlines;
 mod retry_timeout;
+mod write_options;

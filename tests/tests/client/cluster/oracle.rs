@@ -11,7 +11,7 @@ use tikv_core::{Error, Result, Timestamp, TransactionClient};
 use tikv_mock::sim::Sim;
 use tikv_proto::kvrpcpb;
 
-use crate::{Requests, WAY, calm, client_with, leader_of};
+use crate::{Requests, SECOND, WAY, calm, client_with, leader_of};
 
 /// Sets PD's clock ahead, so that its next timestamps differ in their logical part only. Returns
 /// their physical part.
@@ -270,6 +270,20 @@ fn validate_read_ts_from_different_source() {
 
         let (first, second) = join(first, is_valid(&client, others[10], false)).await;
         assert_eq!((first?, second?), (true, true));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_timestamp_is_cached_for_the_low_resolution_interval() {
+    calm(&[]).run(async |sim| {
+        let interval = 30 * SECOND;
+        let client = client_with(&sim, |it| it.oracle.low_resolution_interval = interval).await?;
+        let first = client.current_timestamp().await?;
+        sim.sleep(interval - SECOND).await;
+        assert_eq!(client.oracle().low_resolution().await?, first);
+        sim.sleep(2 * SECOND).await;
+        assert!(client.oracle().low_resolution().await? > first);
         Ok(())
     });
 }

@@ -6,10 +6,9 @@ use tikv_core::{Engine, Liveness, Store, TransactionClient};
 use tikv_mock::sim::Sim;
 use tikv_proto::{kvrpcpb, metapb, pdpb};
 
-use crate::replica::replica_reads::read;
-use crate::replica::replica_reads::stores_of;
+use crate::replica::replica_reads::{read, stores_of};
 use crate::txn::resolver::abandoned_locks::lock_of;
-use crate::{Requests, WAY, calm, keep_busy, leader_of, region_of, writing};
+use crate::{Requests, SECOND, WAY, calm, client_with, keep_busy, leader_of, region_of, writing};
 
 #[test]
 fn stores_are_listed_with_their_labels() {
@@ -239,4 +238,21 @@ fn oracle() {
         assert_eq!(oracle.time_left(&lock), Duration::ZERO);
         Ok(())
     });
+}
+
+#[test]
+fn stores_are_listed_once_in_each_refresh_interval() {
+    for (interval, lists) in [(10, 6), (3, 20), (100, 0)] {
+        calm(&[]).run(async |sim| {
+            let requests = Requests::record(&sim);
+            let count = || requests.count("GetAllStores");
+            let _client =
+                client_with(&sim, |it| it.stores.refresh_interval = interval * SECOND).await?;
+            // Connecting lists them once.
+            assert_eq!(count(), 1);
+            sim.sleep(61 * SECOND).await;
+            assert_eq!(count(), 1 + lists, "{interval}");
+            Ok(())
+        });
+    }
 }

@@ -669,50 +669,6 @@ fn is_retry_request_flag_with_region_error() {
     });
 }
 
-/// The heartbeats of a long transaction raise its lowest commit timestamp, until it begins to
-/// commit.
-// client-go: TestMinCommitTsManager
-#[test]
-fn min_commit_ts_manager() {
-    calm(&[]).run(async |sim| {
-        let client = sim.client().await?;
-        let requests = Requests::record(&sim);
-        let raised = || {
-            requests.take_selected(|request| match &request.message {
-                Command::TxnHeartBeat(beat) => Some(Timestamp::from(beat.min_commit_ts)),
-                _ => None,
-            })
-        };
-        let txn = client.begin_with(TransactionOptions::pipelined()).await?;
-        for number in 0..20 {
-            txn.put(format!("k{number:02}"), "1").await?;
-        }
-        until_locked(&sim, "k00").await;
-        sim.sleep(35 * SECOND).await;
-        let before = raised();
-        assert!(
-            before.len() >= 2 && before.is_sorted_by(|a, b| a < b),
-            "{before:?}"
-        );
-        assert!(before[0] > txn.start_timestamp());
-        let lock = lock_on(&sim, "k00").expect("it is kept alive");
-        assert_eq!(Some(&lock.min_commit_ts.into()), before.last());
-
-        keep_busy(&sim, "k", "Commit", u32::MAX);
-        let commit = sim.spawn(txn.commit());
-        sim.sleep(35 * SECOND).await;
-        let during = raised();
-        assert!(
-            during.len() >= 2 && during.iter().all(|ts| ts.is_zero()),
-            "{during:?}"
-        );
-        sim.with_cluster(|cluster, _| cluster.clear_injected_errors());
-        let committed = commit.await?;
-        assert!(committed.commit_ts.as_ref() > before.last());
-        Ok(())
-    });
-}
-
 #[test]
 fn discarded_values_fail_the_commit() {
     calm(&[]).run(async |sim| {

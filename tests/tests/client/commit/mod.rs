@@ -17,4 +17,4 @@ mod serializable;
 mod settling;
 mod slow_commits;
 mod stale_command;
-mod waiting_commits;
+pub(crate) mod waiting_commits;

@@ -759,3 +759,40 @@ fn two_phases_commit_above_a_version_ahead_of_pd() {
         Ok(())
     });
 }
+
+#[test]
+fn a_commit_reports_the_modes_that_it_fell_back_from() {
+    calm(&["b"]).run(async |sim| {
+        let client = sim.client().await?;
+        let commit = async |keys: &[&str], options| {
+            let txn = client.begin_with(options).await?;
+            txn.batch_put(keys.iter().map(|key| (*key, "1"))).await?;
+            let it = txn.commit().await?;
+            Ok::<_, Error>((it.mode, it.async_commit_fallback, it.one_pc_fallback))
+        };
+        let any = TransactionOptions::optimistic;
+        assert_eq!(
+            commit(&["a"], any()).await?,
+            (CommitMode::OnePhase, false, false)
+        );
+        assert_eq!(
+            commit(&["a", "b"], any()).await?,
+            (CommitMode::Async, false, true)
+        );
+        assert_eq!(
+            commit(&["a"], crate::two_phase()).await?,
+            (CommitMode::TwoPhase, false, false)
+        );
+        // The check refuses the end of the safe window, but not the commit timestamp.
+        let limit = client.current_timestamp().await?.physical_ms() + 1_000;
+        let limited = any().commit_check(move |ts| match ts.physical_ms() < limit {
+            true => Ok(()),
+            false => Err(Error::invalid_argument("too late")),
+        });
+        assert_eq!(
+            commit(&["a"], limited).await?,
+            (CommitMode::TwoPhase, true, true)
+        );
+        Ok(())
+    });
+}

@@ -1,95 +1,21 @@
-//! Transactions that a lost heartbeat, a long wait or garbage collection overtakes.
+//! Transactions that are delayed, also until garbage collection has passed their start timestamp.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tikv_core::driver::{Action, Why};
 use tikv_core::wire::Command;
-use tikv_core::{
-    Error, Key, ProtocolConfig, Result, Timestamp, Transaction, TransactionClient,
-    TransactionOptions,
-};
+use tikv_core::{Error, Key, Result, Timestamp, Transaction, TransactionOptions};
 use tikv_mock::Failure;
-use tikv_mock::sim::{Latency, SeededRun, Sim};
-use tikv_tests::kit::{Record, Wrapper};
+use tikv_mock::sim::{SeededRun, Sim};
 
-use crate::{add_rule, calm, client_with, fail_once, two_phase};
+use crate::{add_rule, calm, client_with, two_phase};
 
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3600);
 
 fn patient(regions: &[&'static str]) -> SeededRun {
     calm(regions).configure(|config| config.call_deadline_after_faults = HOUR)
-}
-
-#[test]
-fn one_lost_heartbeat_does_not_end_an_open_transaction() {
-    for options in [
-        TransactionOptions::pipelined,
-        TransactionOptions::pessimistic,
-    ] {
-        calm(&[]).run(async move |sim| {
-            let client = client_with(&sim, |_| {}).await?;
-            let txn = client.begin_with(options()).await?;
-            txn.put("k", "1").await?;
-            txn.flush().await?;
-            fail_once(&sim, "TxnHeartBeat", Failure::Delay(HOUR));
-            sim.sleep(25 * SECOND).await;
-            let other = client.begin_pessimistic().await?;
-            let locked = other.lock_keys(["k"]).no_wait().await;
-            assert!(matches!(locked, Err(Error::Locked(_))), "{locked:?}");
-            txn.commit().await?;
-            Ok(())
-        });
-    }
-}
-
-#[test]
-fn one_lost_heartbeat_does_not_end_a_slow_commit() {
-    calm(&["m"]).run(async |sim| {
-        let client = client_with(&sim, |_| {}).await?;
-        let txn = client.begin_with(two_phase()).await?;
-        txn.batch_put([("a", "1"), ("z", "1")]).await?;
-        sim.cluster().fail_next("z", Failure::Delay(6 * SECOND));
-        fail_once(&sim, "TxnHeartBeat", Failure::Delay(HOUR));
-        let commit = sim.spawn(txn.commit());
-        sim.sleep(4 * SECOND).await;
-        client.snapshot().await?.get("a").await?;
-        commit.await?;
-        Ok(())
-    });
-}
-
-#[test]
-fn one_lost_renewal_does_not_end_a_short_barrier() {
-    calm(&[]).run(async |sim| {
-        let sent = Record::default();
-        let times = sent.clone();
-        let driver =
-            Wrapper::new(sim.cluster().driver()).on_start(move |inner, mut action, reply| {
-                if let Action::Send(rpc) = action
-                    && matches!(rpc.command, Command::SetGcBarrier(_))
-                {
-                    times.push(inner.now());
-                    // The first renewal is lost.
-                    if times.all().len() == 2 {
-                        let (until, why) = (rpc.deadline, Why::Response);
-                        action = Action::Sleep { until, why };
-                    }
-                }
-                inner.start(action, reply)
-            });
-        let config = ProtocolConfig::default();
-        let client =
-            TransactionClient::connect_on(Arc::new(driver), sim.pd_endpoints(), config).await?;
-        let (at, ttl) = (client.current_timestamp().await?, 3 * SECOND);
-        let _barrier = client.gc().barrier("export", at, ttl).await?;
-        sim.sleep(2 * ttl).await;
-        let sent = sent.all();
-        assert!(sent[2] - sent[0] < ttl, "{sent:?}");
-        Ok(())
-    });
 }
 
 /// A transaction that has read `k` and writes it, although another one has deleted it since.
@@ -261,36 +187,6 @@ fn a_late_status_check_does_not_take_a_collected_record_for_a_second_outcome() {
             .status(&locks[0])
             .await?;
         assert_eq!(late_read.await, Ok(Some("1".into())));
-        Ok(())
-    });
-}
-
-#[test]
-fn heartbeats_keep_a_slow_commit_alive_on_a_slow_network() {
-    let way = SECOND * 2 / 5;
-    let latency = Latency {
-        min: way,
-        typical: way,
-        slow: 0,
-        max: way,
-    };
-    let run = calm(&["m"]).configure(move |config| config.latency = latency);
-    run.run(async |sim| {
-        let client = client_with(&sim, |_| {}).await?;
-        client.snapshot().await?.batch_get(["a", "z"]).await?;
-        let txn = client.begin_with(two_phase()).await?;
-        txn.batch_put([("a", "1"), ("z", "1")]).await?;
-        sim.cluster().fail_next("z", Failure::Delay(8 * SECOND));
-        let commit = sim.spawn(txn.commit());
-        let read = async |n: usize| {
-            sim.sleep(SECOND + n as u32 * SECOND / 4).await;
-            client.snapshot().await?.get("a").await
-        };
-        sim.race(12, read)
-            .await
-            .into_iter()
-            .try_for_each(|it| it.map(drop))?;
-        commit.await?;
         Ok(())
     });
 }

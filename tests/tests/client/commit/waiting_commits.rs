@@ -6,12 +6,12 @@ use tikv_core::{Result, Transaction, TransactionClient, TransactionOptions};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
-use crate::{WAY, calm, client_with, fail, lock_on, two_phase};
+use crate::{WAY, calm, client_with, lock_on, two_phase};
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A transaction that has locked `z`, and a later one that has written `a` and `z`.
-async fn holder_and_waiter(
+pub(crate) async fn holder_and_waiter(
     client: &TransactionClient,
     options: TransactionOptions,
 ) -> Result<(Transaction, Transaction)> {
@@ -22,7 +22,7 @@ async fn holder_and_waiter(
     Ok((holder, waiter))
 }
 
-async fn assert_readable(sim: &Sim, key: &str) -> Result<()> {
+pub(crate) async fn assert_readable(sim: &Sim, key: &str) -> Result<()> {
     let (reader, began) = (client_with(sim, |_| {}).await?, sim.now());
     assert_eq!(reader.snapshot().await?.get(key).await?, None);
     let took = sim.now() - began;
@@ -210,22 +210,6 @@ fn a_large_one_waits_for_as_long_as_a_small_one() {
             Ok(())
         });
     }
-}
-
-#[test]
-fn heartbeats_resume_when_the_lock_is_gone() {
-    calm(&["m"]).run(async |sim| {
-        let client = client_with(&sim, |_| {}).await?;
-        let (holder, waiter) = holder_and_waiter(&client, two_phase()).await?;
-        let commit = sim.spawn(waiter.commit());
-        sim.sleep(SECOND / 5).await;
-        fail(&sim, "Prewrite", Failure::Delay(6 * SECOND));
-        holder.rollback().await?;
-        sim.sleep(4 * SECOND).await;
-        assert_readable(&sim, "a").await?;
-        commit.await?;
-        Ok(())
-    });
 }
 
 #[test]

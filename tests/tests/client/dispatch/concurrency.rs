@@ -1,4 +1,5 @@
-//! No call exceeds `stores.max_in_flight` by itself, however it spreads its requests over regions.
+//! The limits on the requests that one call has in flight. No call exceeds `stores.max_in_flight`
+//! by itself, however it spreads its requests over regions.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -8,7 +9,9 @@ use tikv_core::{KeyRange, ProtocolConfig, RawClient};
 use tikv_mock::sim::SeededRun;
 use tikv_proto::{coprocessor, kvrpcpb};
 
-use crate::{calm, client_with};
+use crate::{calm, client_with, delay_only, raw_client_with, two_phase};
+
+const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
 const LIMIT: Option<NonZeroU32> = NonZeroU32::new(2);
 
@@ -85,4 +88,36 @@ fn a_round_of_gc_keeps_to_the_limit_of_a_store() {
         assert_eq!(client.gc().run(Duration::from_secs(1)).await?.regions, 401);
         Ok(())
     });
+}
+
+#[test]
+fn commit_concurrency_limits_the_prewrites_in_flight() {
+    for (concurrency, rounds) in [(128, 1), (2, 2), (1, 4)] {
+        calm(&KEYS[1..]).run(async |sim| {
+            let client = client_with(&sim, |it| it.txn.commit_concurrency = concurrency).await?;
+            let txn = client.begin_with(two_phase()).await?;
+            txn.batch_put(KEYS.map(|key| (key, "1"))).await?;
+            delay_only(&sim, "Prewrite");
+            let began = sim.now();
+            txn.commit().await?;
+            assert_eq!((sim.now() - began).as_secs(), rounds, "{concurrency}");
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn raw_concurrency_limits_the_batches_in_flight() {
+    for (concurrency, rounds) in [(16, 1), (2, 2), (1, 4)] {
+        calm(&KEYS[1..]).run(async |sim| {
+            let raw = raw_client_with(&sim, |it| it.requests.raw_concurrency = concurrency).await?;
+            // These sort behind the encoded split keys.
+            let keys = KEYS.map(|key| format!("{key}1"));
+            delay_only(&sim, "RawBatchGet");
+            let began = sim.now();
+            raw.batch_get(keys).await?;
+            assert_eq!((sim.now() - began).as_secs(), rounds, "{concurrency}");
+            Ok(())
+        });
+    }
 }

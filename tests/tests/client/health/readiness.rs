@@ -1,8 +1,10 @@
-//! `ready` and the stores that it finds silent.
+//! Stores that do not respond to `ready` or to a liveness check.
 
 use std::time::Duration;
 
-use crate::calm;
+use tikv_core::Liveness;
+
+use crate::{WAY, calm, client_with};
 
 #[test]
 fn a_store_that_was_silent_is_used_again_when_it_is_back() {
@@ -68,4 +70,20 @@ fn a_dead_leader_is_left_without_a_long_pause() {
         assert!(took < Duration::from_millis(150), "{took:?}");
         Ok(())
     });
+}
+
+#[test]
+fn a_store_that_is_slower_than_the_liveness_timeout_is_unreachable() {
+    for (timeout, expected) in [
+        (20 * WAY, Liveness::Reachable),
+        (WAY, Liveness::Unreachable),
+    ] {
+        calm(&[]).run(async |sim| {
+            let client = client_with(&sim, |it| it.stores.liveness_timeout = timeout).await?;
+            let stores = client.regions().check_stores().await?;
+            let found: Vec<_> = stores.iter().map(|store| store.liveness).collect();
+            assert_eq!(found, [expected; 3]);
+            Ok(())
+        });
+    }
 }

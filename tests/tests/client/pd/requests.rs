@@ -1,6 +1,8 @@
 //! Requests that a builder of a database sends to PD by itself.
 
-use tikv_core::wire::PdRequest;
+use std::collections::BTreeSet;
+
+use tikv_core::wire::{Command, PdRequest};
 use tikv_core::{Error, KeyspaceInfo, Pd, Result};
 use tikv_mock::cluster::{ClusterState, Config};
 use tikv_mock::sim::{Sim, SimConfig};
@@ -10,7 +12,7 @@ use tikv_proto::pdpb::{
     AllocIdRequest, GlobalConfigItem, LoadGlobalConfigRequest, StoreGlobalConfigRequest,
 };
 
-use crate::calm;
+use crate::{Requests, calm, client_with};
 
 /// PD, through both kinds of clients.
 async fn both(sim: &Sim) -> Result<[Pd; 2]> {
@@ -201,6 +203,27 @@ fn another_cluster_at_the_same_addresses_is_named() {
             ),
             "{error}"
         );
+        Ok(())
+    });
+}
+
+#[test]
+fn pd_sees_the_caller_component() {
+    calm(&[]).run(async |sim| {
+        let requests = Requests::record(&sim);
+        let client = client_with(&sim, |it| it.pd.caller_component = Some("br".into())).await?;
+        client.regions().stores().await?;
+        let names = requests.select(|request| match &request.message {
+            Command::GetAllStores(it) => Some(
+                it.header
+                    .as_ref()
+                    .expect("a header")
+                    .caller_component
+                    .to_string(),
+            ),
+            _ => None,
+        });
+        assert_eq!(BTreeSet::from_iter(names), ["br".to_owned()].into());
         Ok(())
     });
 }

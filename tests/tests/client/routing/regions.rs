@@ -259,3 +259,25 @@ fn many_ranges_are_looked_up_by_one_request() {
         Ok(())
     });
 }
+
+#[test]
+fn range_lookups_load_buckets_on_request() {
+    calm(&["m"]).run(async |sim| {
+        report(
+            &sim,
+            &[
+                cut_into_buckets(&sim, &["c"]),
+                cut_into_buckets(&sim, &["p", "t"]),
+            ],
+        );
+        let regions = sim.client().await?.regions();
+        for (on, expected) in [(false, [1, 1]), (true, [2, 3])] {
+            let found = regions.with_buckets(on).locate_range(..).await?;
+            assert_eq!(
+                Vec::from_iter(found.iter().map(|it| it.buckets.len())),
+                expected
+            );
+        }
+        Ok(())
+    });
+}

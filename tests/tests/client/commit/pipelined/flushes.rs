@@ -1,7 +1,10 @@
 //! Pipelined transactions, flush by flush.
 
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tikv_core::interceptor::{InterceptedRequest, Interceptor};
 use tikv_core::wire::Response;
 use tikv_core::{Error, Mode, Result, Transaction, TransactionClient, TransactionOptions};
 use tikv_mock::Failure;
@@ -178,4 +181,59 @@ fn the_lifetime_of_a_pipelined_transaction_is_an_option() {
             Ok(())
         });
     }
+}
+
+/// Keeps the name and the source of each request.
+#[derive(Clone, Default)]
+struct Sources(Arc<Mutex<BTreeSet<(&'static str, String)>>>);
+
+impl Interceptor for Sources {
+    fn before_request(&self, request: &mut InterceptedRequest<'_>) -> Result<()> {
+        let source = request.context().request_source.to_string();
+        self.0
+            .lock()
+            .unwrap()
+            .insert((request.info.command, source));
+        Ok(())
+    }
+}
+
+#[test]
+fn flushes_have_a_default_source_and_their_wait_is_counted() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        for (source, of_flushes, of_commit) in [
+            (None, "external_pdml", ""),
+            (Some("load"), "external_load", "external_load"),
+        ] {
+            let (txn, seen) = (
+                client.begin_with(TransactionOptions::pipelined()).await?,
+                Sources::default(),
+            );
+            txn.add_interceptor(seen.clone());
+            if let Some(source) = source {
+                txn.set_request_source(source);
+            }
+            txn.put("a", "1").await?;
+            assert_eq!(txn.flush_wait(), Duration::ZERO);
+            let began = client.runtime().now();
+            txn.flush().await?;
+            let waited = client.runtime().now() - began;
+            assert!(waited >= 2 * WAY);
+            assert_eq!(txn.flush_wait(), waited);
+            txn.put("b", "1").await?;
+            txn.clone().commit().await?;
+            assert_eq!(txn.flush_wait(), waited + 2 * WAY);
+            sim.sleep(20 * WAY).await;
+            let seen = seen.0.lock().unwrap();
+            for (command, source) in [
+                ("Flush", of_flushes),
+                ("ResolveLock", of_flushes),
+                ("Commit", of_commit),
+            ] {
+                assert!(seen.contains(&(command, source.into())), "{seen:?}");
+            }
+        }
+        Ok(())
+    });
 }

@@ -1,3 +1,4 @@
 //! The write buffer of a transaction.
 
+mod checkpoints;
 mod unions;

@@ -1,12 +1,17 @@
 //! Garbage collection: rounds, workers, barriers, and ranges that are deleted as a whole.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use tikv_core::driver::Event;
-use tikv_core::{Error, KeyRange, Timestamp, TransactionOptions};
+use tikv_core::driver::{Action, Event, Why};
+use tikv_core::wire::Command;
+use tikv_core::{
+    Error, KeyRange, ProtocolConfig, Timestamp, TransactionClient, TransactionOptions,
+};
 use tikv_mock::Failure;
 use tikv_mock::sim::{Latency, Sim};
+use tikv_tests::kit::{Record, Wrapper};
 
 use crate::{ClientRecord, Requests, WAY, calm, clear_rules, fail, lock_on, put, writing};
 
@@ -662,6 +667,37 @@ fn a_round_in_a_keyspace_names_the_remedy() {
         let text = error.to_string();
         assert!(text.contains("from a client without a keyspace"), "{text}");
         assert!(!text.contains("keyspace level"), "{text}");
+        Ok(())
+    });
+}
+
+#[test]
+fn one_lost_renewal_does_not_end_a_short_barrier() {
+    calm(&[]).run(async |sim| {
+        let sent = Record::default();
+        let times = sent.clone();
+        let driver =
+            Wrapper::new(sim.cluster().driver()).on_start(move |inner, mut action, reply| {
+                if let Action::Send(rpc) = action
+                    && matches!(rpc.command, Command::SetGcBarrier(_))
+                {
+                    times.push(inner.now());
+                    // The first renewal is lost.
+                    if times.all().len() == 2 {
+                        let (until, why) = (rpc.deadline, Why::Response);
+                        action = Action::Sleep { until, why };
+                    }
+                }
+                inner.start(action, reply)
+            });
+        let config = ProtocolConfig::default();
+        let client =
+            TransactionClient::connect_on(Arc::new(driver), sim.pd_endpoints(), config).await?;
+        let (at, ttl) = (client.current_timestamp().await?, 3 * SECOND);
+        let _barrier = client.gc().barrier("export", at, ttl).await?;
+        sim.sleep(2 * ttl).await;
+        let sent = sent.all();
+        assert!(sent[2] - sent[0] < ttl, "{sent:?}");
         Ok(())
     });
 }

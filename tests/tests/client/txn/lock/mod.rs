@@ -1,4 +1,4 @@
 //! The lifetime of a transaction's own locks.
 
-mod heartbeats;
+pub(crate) mod heartbeats;
 mod ttls;

@@ -888,3 +888,22 @@ fn a_deadlock_with_the_attempt_before_is_found() {
         Ok(())
     });
 }
+
+#[test]
+fn a_statement_knows_the_keys_of_its_current_attempt() {
+    calm(&[]).run(async |sim| {
+        let txn = sim.client().await?.begin_pessimistic().await?;
+        txn.lock_keys(["before"]).await?;
+        let statement = txn.fair_locking()?;
+        txn.lock_keys(["a"]).await?;
+        assert!(statement.has_locked("a") && !statement.has_locked("before"));
+        statement.retry().await?;
+        assert!(!statement.has_locked("a"));
+        txn.lock_keys(["a"]).await?;
+        assert!(statement.has_locked("a"));
+        drop(statement);
+        assert!(!txn.fair_locking()?.has_locked("a"));
+        txn.rollback().await?;
+        Ok(())
+    });
+}

@@ -5,18 +5,20 @@ use std::time::Duration;
 
 use tikv_core::txn::buffer::{FlagOp, KeyFlags};
 use tikv_core::wire::Command;
-use tikv_core::{Error, Transaction, TransactionClient, TransactionOptions, TxnStatus};
+use tikv_core::{Error, Transaction, TransactionClient, TransactionOptions};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 use tikv_proto::kvrpcpb::Op;
 
-use crate::txn::resolver::abandoned_locks::lock_of;
-use crate::{ClientRecord, Requests, WAY, calm, client_with, lock_on, slow_calls};
+use crate::{ClientRecord, Requests, WAY, calm, lock_on, slow_calls, until_locked};
 
 const MS: Duration = Duration::from_millis(1);
 
 /// A transaction that holds the locks of these keys.
-async fn holding(client: &TransactionClient, keys: &[&str]) -> tikv_core::Result<Transaction> {
+pub(crate) async fn holding(
+    client: &TransactionClient,
+    keys: &[&str],
+) -> tikv_core::Result<Transaction> {
     let txn = client.begin_pessimistic().await?;
     txn.lock_keys(keys.iter().copied()).await?;
     Ok(txn)
@@ -497,60 +499,6 @@ fn acquire_false_timeout_lock() {
     });
 }
 
-#[test]
-fn start_heart_beat_after_locking_primary() {
-    calm(&["m"]).run(async |sim| {
-        let client = sim.client().await?;
-        let held = holding(&client, &["z"]).await?;
-        let txn = client.begin_pessimistic().await?;
-        let lock = sim.spawn({
-            let txn = txn.clone();
-            async move { txn.lock_keys(["a", "z"]).await.map(drop) }
-        });
-        // The primary is kept alive while the call waits for the other key.
-        sim.sleep(Duration::from_secs(45)).await;
-        assert!(lock_on(&sim, "a").is_some_and(|lock| lock.ttl > 45_000));
-        let failed = lock.await;
-        assert!(matches!(failed, Err(Error::Locked(_))), "{failed:?}");
-        txn.lock_keys(["b"]).await?;
-        assert!(lock_on(&sim, "a").is_none());
-        sim.sleep(Duration::from_secs(40)).await;
-        assert!(lock_on(&sim, "b").is_some_and(|lock| lock.ttl > 100_000));
-        held.rollback().await?;
-        Ok(())
-    });
-    // The other key has a conflict, and another client asks for the status of each primary.
-    calm(&["b"]).run(async |sim| {
-        let client = client_with(&sim, |config| config.txn.lock_ttl = 2_000 * MS).await?;
-        let txn = client.begin_pessimistic().await?;
-        let start_ts = txn.start_timestamp();
-        let ttl_of = async |key| {
-            // A new client has no cached status.
-            let locks = sim.client().await?.locks();
-            let (status, ttl) = locks
-                .status_with_ttl(&lock_of(start_ts, key, key, 1))
-                .await?;
-            assert!(!matches!(status, TxnStatus::Committed(_)));
-            Ok::<_, Error>(ttl)
-        };
-        sim.cluster().put("b", "newer");
-        sim.cluster().fail_next("b", Failure::Delay(2_500 * MS));
-        let lock = txn.lock_keys(["a", "b"]).for_update_ts(start_ts);
-        let lock = sim.spawn(lock.into_future());
-        sim.sleep(2_000 * MS).await;
-        assert!(ttl_of("a").await? > Some(2_400 * MS));
-        let failed = lock.await;
-        assert!(matches!(failed, Err(Error::WriteConflict(_))), "{failed:?}");
-
-        txn.lock_keys(["c", "d"]).await?;
-        sim.sleep(2_000 * MS).await;
-        assert_eq!(ttl_of("a").await?, None);
-        assert!(ttl_of("c").await? > Some(4_800 * MS));
-        txn.rollback().await?;
-        Ok(())
-    });
-}
-
 /// Each of some transactions holds its own key, and asks for that of the next one.
 async fn wait_in_a_circle(sim: &Sim, keys: &'static [&str]) -> tikv_core::Result<()> {
     let client = sim.client().await?;
@@ -678,4 +626,39 @@ fn a_retried_statement_locks_a_key_that_only_if_exists_has_skipped() {
         txn.commit().await?;
         Ok(())
     });
+}
+
+#[test]
+fn a_deadlock_is_retryable_if_it_waits_for_a_key_of_the_failed_call() {
+    for is_same_call in [true, false] {
+        calm(&["b"]).run(async move |sim| {
+            let client = sim.client().await?;
+            let other = client.begin_pessimistic().await?;
+            other.lock_keys(["b"]).await?;
+            let txn = client.begin_pessimistic().await?;
+            if !is_same_call {
+                txn.lock_keys(["a"]).await?;
+            }
+            // The other transaction waits for "a" before the request for "b" arrives.
+            sim.cluster().fail_next("b", Failure::DiskFull);
+            let locking = sim.spawn(txn.lock_keys(["a", "b"]).into_future());
+            until_locked(&sim, "a").await;
+            sim.sleep(5 * WAY).await;
+            let waiting = sim.spawn(async move {
+                other.lock_keys(["a"]).await?;
+                other.rollback().await
+            });
+            let ended = locking.await;
+            let Err(Error::Deadlock(deadlock)) = ended else {
+                panic!("{ended:?}");
+            };
+            assert_eq!(deadlock.is_call_retryable, is_same_call);
+            if is_same_call {
+                waiting.await?;
+                txn.lock_keys(["a", "b"]).await?;
+            }
+            txn.rollback().await?;
+            Ok(())
+        });
+    }
 }

@@ -10,12 +10,11 @@ use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
 use crate::{
-    ClientRecord, Requests, WAY, calm, client_with, fail_once, keep_busy, lock_on, until_locked,
-    writing,
+    Requests, WAY, calm, client_with, fail_once, keep_busy, lock_on, until_locked, writing,
 };
 
 /// Waits until nobody holds a lock on a key.
-async fn until_unlocked(sim: &Sim, key: &str) {
+pub(crate) async fn until_unlocked(sim: &Sim, key: &str) {
     while lock_on(sim, key).is_some() {
         sim.sleep(Duration::from_millis(1)).await;
     }
@@ -200,30 +199,6 @@ fn a_savepoint_undoes_writes_and_keeps_locks() {
         txn.commit().await?;
         assert_eq!(client.snapshot().await?.get("b").await?, None);
         until_unlocked(&sim, "b").await;
-        Ok(())
-    });
-}
-
-/// The locks live for 20 s, counted from the start of the transaction.
-#[test]
-fn heartbeats_keep_the_locks_alive_until_the_commit() {
-    calm(&["m"]).run(async |sim| {
-        let client = sim.client().await?;
-        let txn = client.begin_pessimistic().await?;
-        sim.sleep(Duration::from_secs(2)).await;
-        txn.lock_keys(["a", "z"]).await?;
-        let primary = || lock_on(&sim, "a").expect("it is locked").ttl;
-        let is_about = |ttl: u64, expected: u64| (expected..expected + 200).contains(&ttl);
-        assert!(is_about(primary(), 22_000), "{}", primary());
-        // Far longer than the locks would live without heartbeats.
-        sim.sleep(Duration::from_secs(60)).await;
-        assert!(primary() > 70_000, "{}", primary());
-        let late = client.begin_pessimistic().await?;
-        let error = late.lock_keys(["z"]).no_wait().await.unwrap_err();
-        assert!(matches!(error, Error::Locked(_)), "{error}");
-        txn.commit().await?;
-        // The heartbeats end with the transaction.
-        until_unlocked(&sim, "a").await;
         Ok(())
     });
 }
@@ -493,24 +468,6 @@ fn no_lock_has_a_timestamp_that_pd_has_not_reached() {
 }
 
 #[test]
-fn locks_are_kept_alive_while_a_commit_waits_for_its_timestamp() {
-    calm(&[]).run(async |sim| {
-        let client = sim.client().await?;
-        let txn = client.begin_pessimistic().await?;
-        txn.put("k", "1").await?;
-        let now = client.current_timestamp().await?;
-        let after = Timestamp::new(now.physical_ms() + 40_000, 0);
-        txn.set_commit_after(after, Duration::from_secs(60));
-        let commit = sim.spawn(txn.commit());
-        let other = client.begin_pessimistic().await?;
-        other.put("k", "2").await?;
-        assert!(commit.await?.commit_ts.is_some_and(|at| at > after));
-        other.commit().await?;
-        Ok(())
-    });
-}
-
-#[test]
 fn a_commit_that_is_dropped_before_it_has_begun_rolls_back() {
     for options in [
         TransactionOptions::pessimistic(),
@@ -631,23 +588,6 @@ fn a_buffered_row_that_another_transaction_has_locked_is_skipped() {
 }
 
 #[test]
-fn locks_are_kept_alive_while_the_prewrite_is_delayed() {
-    calm(&[]).run(async |sim| {
-        let client =
-            client_with(&sim, |config| config.txn.lock_ttl = Duration::from_secs(1)).await?;
-        let txn = client.begin_pessimistic().await?;
-        txn.put("k", "1").await?;
-        let lock = until_locked(&sim, "k").await;
-        fail_once(&sim, "Prewrite", Failure::Delay(Duration::from_secs(2)));
-        let commit = sim.spawn(txn.commit());
-        sim.sleep(Duration::from_millis(500)).await;
-        assert!(until_locked(&sim, "k").await.ttl > lock.ttl);
-        commit.await?;
-        Ok(())
-    });
-}
-
-#[test]
 fn waiters_do_not_use_up_the_limit_that_the_lock_holder_needs() {
     calm(&["b", "c", "d"]).run(async |sim| {
         let client = client_with(&sim, |config| {
@@ -697,30 +637,6 @@ fn a_late_lock_with_a_higher_timestamp_does_not_hide_a_conflict() {
             Ok(())
         });
     }
-}
-
-#[test]
-fn heartbeats_end_at_the_maximum_ttl() {
-    calm(&[]).run(async |sim| {
-        let (record, mut config) = (
-            ClientRecord::new(sim.cluster().driver()),
-            tikv_core::ProtocolConfig::default(),
-        );
-        config.txn.lock_ttl = Duration::from_secs(1);
-        config.txn.max_lock_ttl = Duration::from_secs(3);
-        let client = record.client(&sim, config).await?;
-        let txn = client.begin_pessimistic().await?;
-        txn.put("k", "1").await?;
-        // Each heartbeat begins with a request for a timestamp.
-        let at_start = record.timestamp_count();
-        sim.sleep(Duration::from_secs(5)).await;
-        let at_end = record.timestamp_count();
-        assert!(at_end > at_start);
-        sim.sleep(Duration::from_secs(5)).await;
-        assert_eq!(record.timestamp_count(), at_end);
-        txn.rollback().await?;
-        Ok(())
-    });
 }
 
 #[test]

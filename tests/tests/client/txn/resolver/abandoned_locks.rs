@@ -341,36 +341,6 @@ fn check_txn_status_no_wait() {
     });
 }
 
-// client-go: testLockSuite/TestTxnHeartBeat
-#[test]
-fn txn_heart_beat() {
-    calm(&[]).run(async |sim| {
-        let client = sim.client().await?;
-        let start_ts = client.current_timestamp().await?;
-        let mut left = prewrite(start_ts, "key", &["key"]);
-        left.lock_ttl = 3_000;
-        send(&client, left).await?;
-        let heart_beat = async |advise_lock_ttl| {
-            let request = kvrpcpb::TxnHeartBeatRequest {
-                primary_lock: "key".into(),
-                start_version: start_ts.as_u64(),
-                advise_lock_ttl,
-                ..Default::default()
-            };
-            Ok::<_, tikv_core::Error>(client.send(request).to_key("key").await?.message)
-        };
-        assert_eq!(heart_beat(6_666).await?.lock_ttl, 6_666);
-        // It never shortens the life of a lock.
-        assert_eq!(heart_beat(5_555).await?.lock_ttl, 6_666);
-        assert_eq!(lock_at(&client, "key").await?.ttl().as_millis(), 6_666);
-        let forced = client.locks().resolve(KeyRange::all()).roll_back_open();
-        assert_eq!(forced.await?, 1);
-        let late = heart_beat(6_666).await?;
-        assert!(late.error.is_some() && late.lock_ttl == 0, "{late:?}");
-        Ok(())
-    });
-}
-
 /// A lock says so if its transaction can't be made to commit later.
 // client-go: testLockSuite/TestZeroMinCommitTS
 #[test]

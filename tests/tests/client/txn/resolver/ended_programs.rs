@@ -45,7 +45,7 @@ async fn crash_many(sim: &Sim) {
     sim.sleep(2 * SECOND).await;
 }
 
-async fn write(client: &TransactionClient, keys: Vec<String>) -> Result<()> {
+pub(crate) async fn write(client: &TransactionClient, keys: Vec<String>) -> Result<()> {
     let txn = client.begin_pessimistic().await?;
     txn.batch_put(keys.into_iter().map(|key| (key, "new")))
         .await?;
@@ -156,28 +156,4 @@ fn a_waiter_joins_the_queue_if_the_holder_can_not_be_checked() {
         sim.within(SECOND / 4, waiter).await.expect("it is woken")?;
         Ok(())
     });
-}
-
-#[test]
-fn a_closed_client_stops_extending_its_locks() {
-    for (options, is_pipelined) in [
-        (TransactionOptions::pessimistic(), false),
-        (TransactionOptions::pipelined(), true),
-    ] {
-        calm(&[]).run(async |sim| {
-            let client = sim.client().await?;
-            let txn = client.begin_with(options.clone()).await?;
-            txn.put("a", "old").await?;
-            if is_pipelined {
-                txn.flush().await?;
-            }
-            sim.sleep(15 * SECOND).await;
-            client.close(SECOND).await;
-
-            let other = sim.client().await?.with_timeout(22 * SECOND);
-            write(&other, vec!["a".into()]).await?;
-            assert!(txn.locks_expired());
-            Ok(txn.rollback().await?)
-        });
-    }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tikv_core::wire::Command;
-use tikv_core::{ErrorKind, Lock, Result, Timestamp, TransactionClient, TxnStatus};
+use tikv_core::{ErrorKind, Lock, Result, Timestamp, TransactionClient};
 use tikv_mock::sim::Sim;
 use tikv_proto::kvrpcpb::{LockInfo, Mutation, Op, PrewriteRequest};
 
@@ -90,29 +90,6 @@ fn a_writer_learns_when_the_first_live_lock_expires() {
         let future = Timestamp::new(start_ts.physical_ms() + 600_000, 0);
         let error = locks.resolve_for_write(future, [first]).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::InvalidArgument, "{error}");
-        Ok(())
-    });
-}
-
-#[test]
-fn the_ttl_of_a_status_is_the_one_that_heartbeats_extend() {
-    calm(&[]).run(async |sim| {
-        let client = sim.client().await?;
-        let (txn, locks) = (client.begin_pessimistic().await?, client.locks());
-        txn.put("a", "1").await?;
-        txn.put("b", "1").await?;
-        sim.sleep(Duration::from_secs(25)).await;
-        let lock = locks.scan("b"..).try_next().await?.expect("it is locked");
-        assert!(lock.for_update_ts().is_some() && !lock.is_shared() && !lock.is_async_commit());
-        let primary_ttl = Duration::from_millis(lock_on(&sim, "a").expect("it is locked").ttl);
-        assert!(primary_ttl > lock.ttl());
-        assert_eq!(
-            locks.status_with_ttl(&lock).await?,
-            (TxnStatus::Open, Some(primary_ttl))
-        );
-        let commit_ts = txn.commit().await?.commit_ts.expect("it has written");
-        let status = locks.status_with_ttl(&lock).await?;
-        assert_eq!(status, (TxnStatus::Committed(commit_ts), None));
         Ok(())
     });
 }

@@ -7,7 +7,7 @@ use tikv_core::{
     Error, ErrorKind, KeyRange, Timestamp, Transaction, TransactionOptions, TxnStatus,
 };
 use tikv_mock::Failure;
-use tikv_proto::kvrpcpb;
+use tikv_proto::kvrpcpb::{self, Op};
 
 use crate::{
     Requests, WAY, add_rule, calm, client_with, fail_once, keep_busy, lock_on, region_of, writing,
@@ -273,6 +273,52 @@ fn status_checks_do_not_count_towards_the_limit_of_a_store() {
                 .await?,
             2
         );
+        Ok(())
+    });
+}
+
+#[test]
+fn locks_have_a_type_and_key_errors_convert() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let txn = client.begin_with(TransactionOptions::pipelined()).await?;
+        txn.put("a", "1").await?;
+        txn.delete("b").await?;
+        txn.flush().await?;
+        let mut scan = client.locks().scan(..);
+        for op in [Op::Put, Op::Del] {
+            assert_eq!(
+                scan.try_next().await?.map(|lock| lock.lock_type()),
+                Some(op)
+            );
+        }
+
+        let old = client.current_timestamp().await?;
+        writing(&client, &["c"]).await?.commit().await?;
+        let prewrite = async |key: &'static str| {
+            let request = kvrpcpb::PrewriteRequest {
+                mutations: vec![kvrpcpb::Mutation {
+                    key: key.into(),
+                    value: "2".into(),
+                    ..Default::default()
+                }],
+                primary_lock: key.into(),
+                start_version: old.into(),
+                ..Default::default()
+            };
+            let mut errors = client.send(request).to_key(key).await?.message.errors;
+            Ok::<_, Error>(Error::from_key_error(errors.remove(0)))
+        };
+        let (locked, conflict) = (prewrite("a").await?, prewrite("c").await?);
+        assert!(
+            matches!(&locked, Error::Locked(it) if it.held_by == txn.start_timestamp()),
+            "{locked}"
+        );
+        assert!(
+            matches!(&conflict, Error::WriteConflict(it) if it.start_ts == old),
+            "{conflict}"
+        );
+        txn.rollback().await?;
         Ok(())
     });
 }

@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
-use tikv_core::{Error, Timestamp};
+use tikv_core::{Error, Timestamp, TransactionOptions};
 use tikv_mock::sim::Sim;
 use tikv_proto::kvrpcpb;
 
-use crate::{Requests, calm, keep_busy, leader_of, lock_on, until_locked, writing};
+use crate::txn::lock::heartbeats::short_lived;
+use crate::{
+    Requests, SECOND, WAY, calm, client_with, keep_busy, leader_of, lock_on, until_locked, writing,
+};
 
 #[test]
 fn a_writer_goes_on_as_soon_as_a_left_lock_has_expired() {
@@ -248,4 +251,55 @@ fn a_lost_primary_says_nothing_of_locks_with_another_one() {
         assert_eq!(lock_on(&sim, "b").map(|lock| lock.start_ts), Some(start_ts));
         Ok(())
     });
+}
+
+#[test]
+fn the_first_backoff_for_a_lock_is_an_option() {
+    calm(&[]).run(async |sim| {
+        let second = Duration::from_secs(1);
+        for (first, is_long) in [(Duration::from_millis(10), false), (2 * second, true)] {
+            let client = client_with(&sim, |config| config.txn.lock_backoff = first).await?;
+            let holder = client.begin_pessimistic().await?;
+            holder.put("k", "1").await?;
+            let writer = crate::writing(&client, &["k"]).await?;
+            let began = client.runtime().now();
+            let commit = sim.spawn(writer.commit());
+            sim.sleep(10 * WAY).await;
+            holder.rollback().await?;
+            commit.await?;
+            assert_eq!(client.runtime().now() - began >= second, is_long);
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_commit_waits_only_for_live_locks_and_names_one() {
+    for limit in [Duration::ZERO, SECOND / 2] {
+        calm(&[]).run(async move |sim| {
+            let client = short_lived(&sim).await?;
+            let pessimistic = TransactionOptions::pessimistic;
+            let dead = client.begin_with(pessimistic().heartbeats(false)).await?;
+            dead.put("a", "1").await?;
+            sim.sleep(2 * SECOND).await;
+            let live = client.begin_with(pessimistic()).await?;
+            live.put("b", "1").await?;
+            let strict = TransactionOptions::optimistic().fail_on_locks(true);
+            let limited = TransactionOptions::optimistic().commit_lock_timeout(limit);
+            for (options, holder, waited) in
+                [(strict, &dead, Duration::ZERO), (limited, &live, limit)]
+            {
+                let txn = client.begin_with(options).await?;
+                txn.batch_put([("a", "2"), ("b", "2")]).await?;
+                let Err(Error::Locked(lock)) = txn.commit().await else {
+                    panic!("the commit has not failed at a lock");
+                };
+                let found = (lock.held_by, lock.waited);
+                assert_eq!(found, (holder.start_timestamp(), waited));
+            }
+            dead.rollback().await?;
+            live.commit().await?;
+            Ok(())
+        });
+    }
 }

@@ -3,7 +3,7 @@
 pub(crate) mod abandoned_locks;
 mod abandoned_pessimistic_locks;
 mod collapsed_requests;
-mod ended_programs;
+pub(crate) mod ended_programs;
 mod given_locks;
 mod lock_admin;
 mod lock_waits;

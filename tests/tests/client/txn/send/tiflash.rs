@@ -1,78 +1,15 @@
-//! Region lookups with buckets, and the choice of replicas by store id and on TiFlash.
+//! The choice of a TiFlash replica for a request.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use tikv_core::{Error, ErrorKind, Key, Region, ReplicaRead, Result, Store, TransactionClient};
+use tikv_core::{Error, Region, Result, Store, TransactionClient};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 use tikv_proto::{coprocessor, kvrpcpb};
 
-use crate::{add_rule, calm, cut_into_buckets, fail, leader_of, report};
-
-#[test]
-fn a_replica_read_prefers_stores_by_id() {
-    calm(&[]).run(async |sim| {
-        let client = sim.client().await?;
-        let get = kvrpcpb::GetRequest {
-            key: "a".into(),
-            version: client.current_timestamp().await?.into(),
-            ..Default::default()
-        };
-        let to = |store| client.send(get.clone()).to_key("a").stores([store]);
-        for store in [1, 2, 3, 3, 2, 1] {
-            assert_eq!(
-                to(store).replica_read(ReplicaRead::Mixed).await?.store,
-                store
-            );
-        }
-        // Another store serves the read if the preferred one has no replica.
-        assert!(to(99).replica_read(ReplicaRead::Mixed).await?.store <= 3);
-        assert_eq!(to(1).await.unwrap_err().kind(), ErrorKind::InvalidArgument);
-        Ok(())
-    });
-}
-
-#[test]
-fn range_lookups_load_buckets_on_request() {
-    calm(&["m"]).run(async |sim| {
-        report(
-            &sim,
-            &[
-                cut_into_buckets(&sim, &["c"]),
-                cut_into_buckets(&sim, &["p", "t"]),
-            ],
-        );
-        let regions = sim.client().await?.regions();
-        for (on, expected) in [(false, [1, 1]), (true, [2, 3])] {
-            let found = regions.with_buckets(on).locate_range(..).await?;
-            assert_eq!(
-                Vec::from_iter(found.iter().map(|it| it.buckets.len())),
-                expected
-            );
-        }
-        Ok(())
-    });
-}
-
-#[test]
-fn the_mock_splits_a_range_evenly() {
-    calm(&[]).run(async |sim| {
-        for key in ["a", "k0", "k1", "k2", "k3", "k4", "k5", "k6", "z"] {
-            sim.cluster().put(key, "1");
-        }
-        // Repeating it changes nothing.
-        for _ in 0..2 {
-            sim.cluster().split_evenly("k".."l", 3);
-            sim.cluster().split_evenly("z".., 5);
-            let found = sim.client().await?.regions().locate_range(..).await?;
-            let starts = Vec::from_iter(found.iter().map(|it| it.range.start().clone()));
-            assert_eq!(starts, ["", "k", "k3", "k5", "l", "z"].map(Key::from));
-        }
-        Ok(())
-    });
-}
+use crate::{add_rule, calm, fail, leader_of};
 
 /// Turns the followers of the only region into TiFlash. Returns their stores too.
 async fn with_tiflash(sim: &Sim) -> Result<(TransactionClient, Region, BTreeSet<u64>)> {

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use tikv_core::{Error, KeyRange, ReplicaRead, Result, Timestamp, TransactionClient, wire};
+use tikv_core::{
+    Error, ErrorKind, KeyRange, ReplicaRead, Result, Timestamp, TransactionClient, wire,
+};
 use tikv_mock::Failure;
 use tikv_mock::cluster::commands::coprocessor_plugin::{CoprocessorPlugin, PluginRequest};
 use tikv_mock::sim::SeededRun;
@@ -561,6 +563,29 @@ fn requests_for_tiflash_are_not_sent_to_tikv() {
             assert!(matches!(error, Error::Transport(_)), "{error}");
             assert!(error.to_string().contains("would crash TiKV"), "{error}");
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_replica_read_prefers_stores_by_id() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let get = kvrpcpb::GetRequest {
+            key: "a".into(),
+            version: client.current_timestamp().await?.into(),
+            ..Default::default()
+        };
+        let to = |store| client.send(get.clone()).to_key("a").stores([store]);
+        for store in [1, 2, 3, 3, 2, 1] {
+            assert_eq!(
+                to(store).replica_read(ReplicaRead::Mixed).await?.store,
+                store
+            );
+        }
+        // Another store serves the read if the preferred one has no replica.
+        assert!(to(99).replica_read(ReplicaRead::Mixed).await?.store <= 3);
+        assert_eq!(to(1).await.unwrap_err().kind(), ErrorKind::InvalidArgument);
         Ok(())
     });
 }

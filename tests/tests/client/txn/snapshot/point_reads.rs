@@ -376,3 +376,26 @@ fn only_reads_with_commit_ts_request_the_commit_timestamp() {
         Ok(())
     });
 }
+
+#[test]
+fn evicted_keys_are_read_again() {
+    calm(&[]).run(async |sim| {
+        let seen = Requests::record(&sim);
+        sim.cluster().put("short", "1");
+        sim.cluster().put("long", vec![7_u8; 5_000]);
+        let snapshot = sim.client().await?.snapshot().await?;
+        let keys = ["absent", "short", "long"];
+        let values = snapshot.batch_get(keys).await?;
+        assert_eq!(snapshot.cache_len(), 3);
+        snapshot.clone().evict(["long", "never read"]);
+        assert_eq!(snapshot.cache_len(), 2);
+        let before = seen.count_any(&["Get", "BatchGet"]);
+        assert_eq!(snapshot.get("short").await?, values[1]);
+        assert_eq!(seen.count_any(&["Get", "BatchGet"]), before);
+        assert_eq!(snapshot.get("long").await?, values[2]);
+        assert!(seen.count_any(&["Get", "BatchGet"]) > before);
+        snapshot.evict(keys);
+        assert_eq!(snapshot.cache_len(), 0);
+        Ok(())
+    });
+}

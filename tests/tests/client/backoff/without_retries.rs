@@ -1,133 +1,15 @@
-//! The options and properties of a whole client: its cluster, its write policies, and retries.
+//! Calls with `with_retries(false)`.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use tikv_core::wire::Command;
-use tikv_core::{DiskFullPolicy, Error, KeyMode, Keyspace, Transaction, TransactionOptions};
+use tikv_core::{Error, Transaction};
 use tikv_mock::Failure;
-use tikv_mock::cluster::store::DiskUsage;
-use tikv_mock::sim::Sim;
-use tikv_proto::kvrpcpb::DiskFullOpt;
-use tikv_proto::pdpb;
 
-use crate::raw::calm_raw;
 use crate::{
     Request, Requests, WAY, add_rule, calm, fail_once, keep_busy, leader_of, lock_on, put,
-    split_at, two_phase, until_locked, writing,
+    split_at, writing,
 };
-
-#[test]
-fn both_clients_know_their_cluster_and_their_codec() {
-    calm(&[]).run(async |sim| {
-        let (client, raw) = (sim.client().await?, sim.raw_client().await?);
-        let members = client.pd().send(pdpb::GetMembersRequest::default()).await?;
-        let id = members.header.expect("it has a header").cluster_id;
-        assert_ne!(id, 0);
-        assert_eq!((client.cluster_id(), raw.cluster_id()), (id, id));
-        assert_eq!(client.codec().mode(), KeyMode::Txn);
-        assert_eq!(raw.codec().mode(), KeyMode::Raw);
-        assert_eq!(client.codec().keyspace_id(), None);
-        Ok(())
-    });
-}
-
-#[test]
-fn the_codec_of_a_client_gives_the_keys_that_the_cluster_has() {
-    let cluster = tikv_mock::Cluster::builder().keyspace("shop").start();
-    pollster::block_on(async {
-        let client = cluster.client().await.unwrap();
-        client.regions().split_at(["m"]).await.unwrap();
-        let codec = client.codec();
-        let id = codec.keyspace_id().expect("it has a keyspace");
-        let owner = Keyspace::of_key(&codec.encode_key(b"m"));
-        assert_eq!(owner, Some((Keyspace::Id(id), KeyMode::Txn)));
-        let bound = codec.encode_region_key(b"m");
-        let region = cluster.with(|it, _| it.regions().find(&bound).unwrap().meta.clone());
-        assert_eq!(region.start_key, bound.into_bytes());
-        let range = codec.decode_region_range(&region.start_key, &region.end_key);
-        assert_eq!(range, Ok(("m"..).into()));
-    });
-}
-
-fn almost_fill_disks(sim: &Sim) {
-    sim.with_cluster(|cluster, _| {
-        for id in cluster.store_ids().collect::<Vec<_>>() {
-            cluster.store_mut(id).expect("it exists").disk = DiskUsage::AlmostFull;
-        }
-    });
-}
-
-#[test]
-fn the_deletions_of_a_client_work_on_almost_full_disks_unless_it_forbids_that() {
-    calm(&[]).run(async |sim| {
-        let client = sim.client().await?.with_timeout(Duration::from_secs(5));
-        client.batch_put([("a", "1"), ("b", "1")]).await?;
-        almost_fill_disks(&sim);
-        let strict = client.with_disk_full(DiskFullPolicy::NotAllowedOnFull);
-        assert!(strict.delete("a").await.is_err());
-        assert!(strict.delete_range_in_batches(.., |_, _| ()).await.is_err());
-        client.delete("a").await?;
-        assert_eq!(client.delete_range_in_batches(.., |_, _| ()).await?, 1);
-        assert!(client.put("c", "1").await.is_err());
-        Ok(())
-    });
-}
-
-/// TiKV allows raw writes on an almost full disk with either policy.
-#[test]
-fn the_requests_of_a_raw_client_carry_its_write_options() {
-    calm_raw(&["m"]).run(async |sim| {
-        let raw = sim.raw_client().await?;
-        almost_fill_disks(&sim);
-        let requests = Requests::record(&sim);
-        let changed = raw
-            .with_disk_full(DiskFullPolicy::AllowedOnAlmostFull)
-            .with_txn_source(7);
-        changed.put("a", "1").await?;
-        changed.batch_put([("b", "2"), ("x", "3")]).await?;
-        raw.put("c", "4").await?;
-        let (set, default) = ((DiskFullOpt::AllowedOnAlmostFull, 7), Default::default());
-        let sent = requests.select(|request| {
-            let context = match &request.message {
-                Command::RawPut(put) => put.context.as_ref()?,
-                Command::RawBatchPut(put) => put.context.as_ref()?,
-                _ => return None,
-            };
-            Some((context.disk_full_opt(), context.txn_source))
-        });
-        assert_eq!(sent, [set, set, set, default]);
-        Ok(())
-    });
-}
-
-#[test]
-fn transactions_have_the_write_options_of_their_client_unless_they_set_their_own() {
-    calm(&[]).run(async |sim| {
-        let client = sim.client().await?.with_retries(false).with_txn_source(7);
-        let client = client.with_disk_full(DiskFullPolicy::AllowedOnAlmostFull);
-        almost_fill_disks(&sim);
-        let allowed = two_phase().disk_full(DiskFullPolicy::AllowedOnAlmostFull);
-        for (key, options, source) in [
-            ("a", two_phase(), 7),
-            ("b", allowed, 7),
-            ("c", two_phase().txn_source(9), 9),
-            ("d", two_phase().txn_source(0), 0),
-        ] {
-            let txn = client.begin_with(options).await?;
-            txn.put(key, "1").await?;
-            let commit = sim.spawn(txn.commit());
-            assert_eq!(until_locked(&sim, key).await.txn_source, source, "{key}");
-            commit.await?;
-        }
-        let options = TransactionOptions::optimistic().disk_full(DiskFullPolicy::NotAllowedOnFull);
-        let txn = client.begin_with(options).await?;
-        txn.put("e", "1").await?;
-        let refused = txn.commit().await.unwrap_err();
-        assert!(refused.to_string().contains("disk"), "{refused}");
-        Ok(())
-    });
-}
 
 #[test]
 fn without_retries_a_call_fails_where_it_would_back_off() {

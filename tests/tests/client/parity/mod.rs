@@ -1,4 +1,0 @@
-//! Small capabilities that users of client-go expect.
-
-mod clients;
-mod transactions;
