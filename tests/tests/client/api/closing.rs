@@ -12,7 +12,7 @@ use tikv_tests::kit::Wrapper;
 use crate::{Requests, WAY, calm, lock_on, two_phase};
 
 #[test]
-fn a_commit_that_is_cut_off_is_reported_as_failed_only_if_it_is() {
+fn a_commit_interrupted_by_closing_reports_failure_only_if_it_did_not_commit() {
     for options in [two_phase(), TransactionOptions::optimistic()] {
         cut_off(&options);
     }
@@ -174,7 +174,7 @@ fn periodic_work_ends_with_closing_and_no_work_starts_afterwards() {
 }
 
 #[test]
-fn clones_learn_that_a_client_is_closed() {
+fn closing_a_client_closes_its_clones() {
     calm(&[]).run(async |sim| {
         let (client, raw) = (sim.client().await?, sim.cluster().raw_client().await?);
         let clone = client.clone();

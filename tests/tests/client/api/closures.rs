@@ -57,7 +57,7 @@ async fn a_closure_changes_borrowed_variables_in_each_attempt() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_closure_owns_its_key() -> Result<()> {
+async fn a_closure_that_owns_its_key_runs_in_a_spawned_task() -> Result<()> {
     let (cluster, client) = connected().await?;
     cluster.put("k", "v");
     let key = String::from("k");
@@ -71,7 +71,7 @@ async fn a_closure_owns_its_key() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_wrapper_takes_plain_and_adapted_closures() -> Result<()> {
+async fn a_wrapper_of_transact_accepts_closures_with_and_without_transact_fn() -> Result<()> {
     let (cluster, client) = connected().await?;
     let task = tokio::spawn(async move {
         let key = String::from("k");

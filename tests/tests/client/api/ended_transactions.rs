@@ -17,7 +17,7 @@ fn modes() -> [TransactionOptions; 2] {
 }
 
 #[test]
-fn a_scan_keeps_the_writes_while_work_continues_in_the_background() {
+fn a_scan_returns_own_writes_after_its_transaction_ends_with_a_request_in_flight() {
     for commits in [false, true] {
         calm(&[]).run(async move |sim| {
             let txn = with_old(&sim, &["a", "b"])
@@ -88,7 +88,7 @@ fn the_buffer_takes_no_write_after_the_end() {
 }
 
 #[test]
-fn a_statement_holds_nothing_after_the_end() {
+fn a_statement_holds_no_lock_after_its_transaction_ends() {
     calm(&[]).run(async |sim| {
         let txn = with_old(&sim, &[]).await?.begin_pessimistic().await?;
         let statement = txn.fair_locking()?;
@@ -139,7 +139,7 @@ fn a_snapshot_sees_a_pipelined_commit_whole() {
 }
 
 #[test]
-fn the_deadline_of_transact_ends_with_it() {
+fn the_deadline_of_transact_does_not_apply_after_it_returns() {
     calm(&[]).run(async |sim| {
         let client = with_old(&sim, &["a", "b", "c"]).await?.with_timeout(SECOND);
         let kept =

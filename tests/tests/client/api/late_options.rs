@@ -18,7 +18,7 @@ fn assert_invalid(result: Result<()>) {
 }
 
 #[test]
-fn the_commit_mode_is_chosen_last() {
+fn a_commit_mode_that_is_set_after_a_write_is_used() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         for options in [two_phase(), TransactionOptions::pessimistic()] {
@@ -39,7 +39,7 @@ fn the_commit_mode_is_chosen_last() {
 }
 
 #[test]
-fn causal_consistency_saves_the_timestamp() {
+fn a_causal_commit_requests_no_timestamp() {
     calm(&[]).run(async |sim| {
         let (record, client) = ClientRecord::connect(&sim).await?;
         for only in [false, true] {
@@ -122,7 +122,7 @@ fn the_source_and_the_disk_policy_reach_the_prewrite() {
 }
 
 #[test]
-fn a_lock_becomes_a_conflict() {
+fn a_lock_is_a_conflict_after_lock_resolution_is_disabled() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let holder = client.begin_pessimistic().await?;
@@ -160,7 +160,7 @@ fn options_that_cannot_take_effect_are_refused() {
 }
 
 #[test]
-fn options_can_be_read_back() {
+fn getters_return_the_options_that_were_set() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let txn = client.begin().await?;

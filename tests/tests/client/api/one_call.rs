@@ -114,7 +114,7 @@ fn an_insert_does_not_fail_because_of_its_own_write() {
 }
 
 #[test]
-fn duplicates_limits_timeouts_and_closing() {
+fn the_last_duplicate_wins_and_limits_timeouts_and_closing_fail_a_call() {
     calm(&[]).run(async |sim| {
         let client = client_with(&sim, |config| config.txn.max_entry_bytes = 100).await?;
         client.batch_put([("k", "1"), ("k", "2")]).await?;
@@ -136,7 +136,7 @@ fn duplicates_limits_timeouts_and_closing() {
 }
 
 #[test]
-fn puts_are_not_held_up_by_a_transact_that_loses_against_another_client() {
+fn puts_are_not_delayed_by_a_transact_that_loses_against_another_client() {
     calm(&[]).run(async |sim| {
         let (client, other) = (sim.client().await?, sim.client().await?);
         client.put("k", "0").await?;
@@ -204,7 +204,7 @@ fn own_puts_do_not_starve_a_transact_that_has_lost_against_another_client() {
 }
 
 #[test]
-fn a_write_behind_a_living_transaction_fails_with_its_lock() {
+fn a_write_blocked_by_a_live_transaction_fails_as_locked() {
     for keys in [&["k"][..], &["k", "z"]] {
         calm(&["m"]).run(async |sim| {
             let client = sim.client().await?;

@@ -209,7 +209,7 @@ fn a_deletion_after_a_scan_for_update_scans_an_unchanged_range_once() {
 }
 
 #[test]
-fn a_changed_range_is_no_reason_to_retry_a_pessimistic_closure() {
+fn a_failed_pessimistic_closure_is_not_retried_because_its_range_changed() {
     calm(&[]).run(async |sim| {
         let (client, runs) = (load(&sim, 3).await?, std::cell::Cell::new(0));
         let body = async |txn: Transaction| {

@@ -109,7 +109,7 @@ fn range_task_error() {
 }
 
 #[test]
-fn so_many_tasks_run_at_once_and_no_more() {
+fn concurrency_limits_the_tasks_that_run_at_once() {
     calm(&borders()).run(async |sim| {
         let regions = regions(&sim).await?;
         let (running, most) = (AtomicUsize::new(0), AtomicUsize::new(0));
@@ -132,7 +132,7 @@ fn so_many_tasks_run_at_once_and_no_more() {
 }
 
 #[test]
-fn a_range_task_ends_with_the_clients_timeout_and_refuses_zero() {
+fn a_range_task_fails_at_the_clients_timeout_or_if_an_option_is_zero() {
     calm(&borders()).run(async |sim| {
         let client = sim.client().await?.with_timeout(Duration::from_secs(3));
         let regions = client.regions();

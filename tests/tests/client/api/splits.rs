@@ -56,7 +56,7 @@ fn each_key_begins_a_region_and_a_split_can_be_repeated() {
 }
 
 #[test]
-fn a_split_goes_on_after_region_errors() {
+fn a_split_is_retried_after_region_errors() {
     calm(&["m"]).run(async |sim| {
         let client = sim.client().await?;
         client.snapshot().await?.batch_get(["a", "z"]).await?;
@@ -110,7 +110,7 @@ fn new_regions_are_scattered_over_the_stores() {
 }
 
 #[test]
-fn what_is_split_is_scattered_although_another_region_fails() {
+fn new_regions_are_scattered_although_the_split_of_another_region_fails() {
     calm(&["m"]).run(async |sim| {
         let client = sim.client().await?;
         let regions = client.regions();
@@ -159,7 +159,7 @@ fn raw_regions_are_split_at_raw_keys() {
 }
 
 #[test]
-fn a_split_ends_with_the_clients_timeout() {
+fn a_split_of_a_busy_region_fails_at_the_clients_timeout() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?.with_timeout(Duration::from_secs(1));
         client.regions().locate("a").await?;
@@ -220,7 +220,7 @@ fn split_region_in_2pc() {
 }
 
 #[test]
-fn a_split_does_not_rely_on_cached_borders() {
+fn a_split_at_a_cached_boundary_succeeds_after_a_merge() {
     calm(&["m"]).run(async |sim| {
         let regions = sim.client().await?.regions();
         regions.warm_up(..).await?;
@@ -267,7 +267,7 @@ fn a_presplit_that_does_not_end_leaves_time_for_the_commit() {
 }
 
 #[test]
-fn a_region_without_an_operator_is_no_sign_of_another_pd_leader() {
+fn is_scattering_does_not_retry_for_a_region_without_an_operator() {
     calm(&[]).run(async |sim| {
         let regions = sim.client().await?.regions();
         let (region, began) = (regions.locate("a").await?, sim.now());

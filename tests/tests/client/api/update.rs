@@ -20,7 +20,7 @@ fn grow(old: Option<Bytes>) -> Update {
 }
 
 #[test]
-fn it_writes_or_deletes_in_three_round_trips_and_keeps_in_two() {
+fn an_update_takes_three_round_trips_if_it_writes_and_two_otherwise() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         client.put("other", "1").await?;
@@ -45,7 +45,7 @@ fn it_writes_or_deletes_in_three_round_trips_and_keeps_in_two() {
 }
 
 #[test]
-fn it_keeps_to_the_configured_commit_protocols() {
+fn an_update_uses_only_the_configured_commit_protocols() {
     for (async_commit, mode, trips) in [
         (true, CommitMode::Async, 3),
         (false, CommitMode::TwoPhase, 5),
@@ -180,7 +180,7 @@ fn an_update_whose_response_is_lost_is_applied_once() {
 }
 
 #[test]
-fn it_waits_for_a_pessimistic_lock_and_then_sees_its_write() {
+fn an_update_waits_for_a_pessimistic_lock_and_then_sees_its_write() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let holder = client.begin_pessimistic().await?;
@@ -197,7 +197,7 @@ fn it_waits_for_a_pessimistic_lock_and_then_sees_its_write() {
 }
 
 #[test]
-fn errors_write_nothing_and_the_call_can_be_spawned() {
+fn a_failed_update_writes_nothing_and_an_update_can_be_spawned() {
     calm(&[]).run(async |sim| {
         let client = client_with(&sim, |it| it.txn.max_entry_bytes = 100).await?;
         let own = Violation::new("own", "");

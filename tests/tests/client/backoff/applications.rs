@@ -50,7 +50,7 @@ fn delays_double_until_the_budget_is_used_up() {
 }
 
 #[test]
-fn own_delays_have_jitter_that_a_seed_repeats() {
+fn custom_delays_have_the_same_jitter_for_the_same_seed() {
     let of = |seed| {
         let mut found = Vec::new();
         uneven(seed).run(async |sim| {
@@ -127,7 +127,7 @@ fn each_pair_of_delays_grows_separately() {
 }
 
 #[test]
-fn every_loop_ends() {
+fn a_backoff_uses_up_its_budget_even_with_zero_or_maximal_delays() {
     calm(&[]).run(async |sim| {
         let client = client_with(&sim, |it| it.txn.lock_backoff = 2 * MS).await?;
         let (zero, max) = (Duration::ZERO, Duration::MAX);

@@ -140,7 +140,7 @@ fn a_conflict_without_a_reason_is_a_conflict() {
 }
 
 #[test]
-fn a_commit_whose_lock_has_expired_says_so() {
+fn a_commit_whose_lock_has_expired_names_the_expiry() {
     calm(&[]).run(async |sim| {
         let (client, other) = (sim.client().await?, sim.client().await?);
         let txn = writing(&client, &["k"]).await?;
@@ -162,7 +162,7 @@ fn a_commit_whose_lock_has_expired_says_so() {
 }
 
 #[test]
-fn limits_of_tikv_are_named() {
+fn an_oversized_write_names_the_limit_of_tikv() {
     calm(&[]).run(async |sim| {
         let client = client_with(&sim, |config| config.requests.max_key_bytes = 20_000).await?;
         let txn = writing(&client, &[&"k".repeat(10_000)]).await?;
@@ -182,7 +182,7 @@ fn limits_of_tikv_are_named() {
 }
 
 #[test]
-fn a_call_that_gives_up_names_the_reason_and_the_last_causes() {
+fn a_call_that_exhausts_its_retries_names_the_reason_and_the_last_causes() {
     let error = |set: fn(&mut errorpb::Error)| {
         let mut error = errorpb::Error::default();
         set(&mut error);
@@ -245,7 +245,7 @@ fn a_call_that_gives_up_names_the_reason_and_the_last_causes() {
 }
 
 #[test]
-fn a_call_that_gives_up_on_pd_says_so() {
+fn a_call_that_exhausts_its_retries_at_pd_names_pd() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let _outage = sim.cluster().stop_pd();
@@ -292,7 +292,7 @@ fn a_region_that_was_invalidated_before_the_first_attempt_has_no_replica() {
 }
 
 #[test]
-fn a_commit_that_would_wait_too_long_for_pds_clock_says_how_long() {
+fn a_commit_that_would_wait_too_long_for_pds_clock_reports_the_lag() {
     calm(&[]).run(async |sim| {
         let txn = writing(&sim.client().await?, &["k"]).await?;
         let after = Timestamp::new(txn.start_timestamp().physical_ms() + 60_000, 0);

@@ -124,7 +124,7 @@ fn raw_calls_see_the_keys_of_their_keyspace_only() {
 }
 
 #[test]
-fn the_whole_api_works_in_a_keyspace() -> Result<()> {
+fn the_conformance_suite_passes_in_a_keyspace() -> Result<()> {
     let builder = Cluster::builder().stores(3).keyspace("shop");
     let builder = builder.split_at(["d", "k", "s"]);
     let cluster = builder.split_raw_at(["raw/many/3", "s"]).start();
@@ -208,7 +208,7 @@ fn locks_of_lost_clients_are_found_and_resolved() {
 
 /// Stores name the regions that are there now by their stored keys.
 #[test]
-fn region_errors_are_understood() {
+fn region_errors_in_a_keyspace_update_the_region_cache() {
     calm_shop().run(async |sim| {
         let requests = Requests::record(&sim);
         let client = sim.client().await?;
@@ -264,7 +264,7 @@ impl CoprocessorPlugin for Values {
 }
 
 #[test]
-fn requests_of_ones_own_are_in_the_keyspace_too() {
+fn requests_passed_to_send_are_confined_to_the_keyspace() {
     calm_shop().coprocessor_plugin(Values).run(async |sim| {
         let client = sim.client().await?;
         put_all(&client, "1").await?;
@@ -654,7 +654,7 @@ fn a_client_with_a_keyspace_destroys_nothing_in_a_cluster_with_api_v1() {
 
 /// Where a request needs an end, the client writes "no end" with the same bytes.
 #[test]
-fn an_end_of_many_0xff_bytes_is_a_key() {
+fn a_range_that_ends_at_many_0xff_bytes_is_not_unbounded() {
     calm_shop().run(async |sim| {
         let raw = sim.raw_client().await?;
         let end = vec![0xFF; 7279];
@@ -668,7 +668,7 @@ fn an_end_of_many_0xff_bytes_is_a_key() {
 }
 
 #[test]
-fn both_clients_know_their_cluster_and_their_codec() {
+fn both_clients_return_their_cluster_id_and_their_codec() {
     calm(&[]).run(async |sim| {
         let (client, raw) = (sim.client().await?, sim.raw_client().await?);
         let members = client.pd().send(pdpb::GetMembersRequest::default()).await?;
@@ -683,7 +683,7 @@ fn both_clients_know_their_cluster_and_their_codec() {
 }
 
 #[test]
-fn the_codec_of_a_client_gives_the_keys_that_the_cluster_has() {
+fn the_codec_of_a_client_encodes_keys_as_the_cluster_stores_them() {
     let cluster = tikv_mock::Cluster::builder().keyspace("shop").start();
     pollster::block_on(async {
         let client = cluster.client().await.unwrap();

@@ -24,7 +24,7 @@ async fn assert_times_out<T>(sim: &Sim, name: &str, call: impl Future<Output = R
 }
 
 #[test]
-fn a_call_of_a_scan_after_a_dropped_one_has_its_own_timeout() {
+fn a_scan_call_after_a_dropped_call_has_its_own_timeout() {
     for call in ["try_next", "next_page", "into_vec", "stream", "for update"] {
         calm(&["m"]).run(async move |sim| {
             sim.cluster().put("x", "1");
@@ -50,7 +50,7 @@ fn a_call_of_a_scan_after_a_dropped_one_has_its_own_timeout() {
 }
 
 #[test]
-fn a_call_of_scan_for_update_ends_with_its_timeout() {
+fn a_slow_call_of_scan_for_update_fails_at_its_timeout() {
     calm(&[]).run(async |sim| {
         // With small pages, each call has more round trips than fit into its timeout.
         let client = client_with(&sim, |config| {
@@ -72,7 +72,7 @@ fn a_call_of_scan_for_update_ends_with_its_timeout() {
 }
 
 #[test]
-fn a_call_with_two_requests_ends_with_its_timeout() {
+fn two_requests_of_one_call_share_its_timeout() {
     calm(&[]).run(async |sim| {
         let client = client_with(&sim, |_| {}).await?.with_timeout(SECOND);
         let locking = client.begin_pessimistic().await?;
@@ -99,7 +99,7 @@ fn a_call_with_two_requests_ends_with_its_timeout() {
 }
 
 #[test]
-fn transact_says_what_its_closure_was_waiting_for() {
+fn a_timeout_of_transact_names_the_store_or_the_application_as_its_cause() {
     for call in ["get", "batch_get", "scan", "snapshot", "lock", "own code"] {
         calm(&[]).run(async move |sim| {
             let client = client_with(&sim, |_| {}).await?.with_timeout(SECOND);
@@ -147,7 +147,7 @@ fn transact_does_not_wait_for_a_scan_that_its_closure_has_left() {
 }
 
 #[test]
-fn unsafe_destroy_range_ends_with_its_timeout() {
+fn a_slow_unsafe_destroy_range_fails_at_its_timeout() {
     calm(&[]).run(async |sim| {
         let gc = client_with(&sim, |_| {}).await?.with_timeout(SECOND).gc();
         // With the request to PD, it takes a little more than the timeout.
@@ -162,7 +162,7 @@ fn unsafe_destroy_range_ends_with_its_timeout() {
 }
 
 #[test]
-fn a_scan_whose_calls_are_dropped_again_and_again_notices_an_outage() {
+fn a_scan_times_out_in_an_outage_although_its_calls_are_repeatedly_dropped() {
     calm(&[]).run(async |sim| {
         let client = client_with(&sim, |_| {}).await?.with_timeout(SECOND);
         let mut rows = client.snapshot().await?.scan(..);

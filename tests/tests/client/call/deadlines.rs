@@ -15,7 +15,7 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_millis(500);
 
 #[test]
-fn a_commit_that_may_be_decided_goes_on_after_its_callers_timeout() {
+fn a_commit_past_its_commit_point_continues_after_its_callers_timeout() {
     calm(&["b"]).run(async |sim| {
         let client = sim.client().await?.with_timeout(TIMEOUT);
         let txn = writing(&client, &["a", "b"]).await?;
@@ -44,7 +44,7 @@ fn a_commit_that_may_be_decided_goes_on_after_its_callers_timeout() {
 }
 
 #[test]
-fn a_timeout_before_the_decision_is_a_plain_failure() {
+fn a_timeout_before_the_commit_point_is_a_definite_failure() {
     for command in ["Prewrite", "Commit"] {
         calm(&["b"]).run(async |sim| {
             let client = sim.client().await?.with_timeout(TIMEOUT);
@@ -65,7 +65,7 @@ fn a_timeout_before_the_decision_is_a_plain_failure() {
 
 /// TiDB has read at a version that PD has not reached, so the commit must be above that.
 #[test]
-fn a_commit_waits_for_pds_clock_without_asking_stores_again_and_again() {
+fn a_commit_that_waits_for_pds_clock_sends_few_commit_requests() {
     calm(&[]).run(async |sim| {
         let seen = Requests::record(&sim);
         let client = sim.client().await?;
@@ -118,9 +118,9 @@ fn locks_live_until_their_transaction_is_committed() {
     }
 }
 
-/// The region of the primary is lost between the prewrite and the commit, and PD can't say more.
+/// The region of the primary is lost between the prewrite and the commit, and PD has no leader.
 #[test]
-fn a_commit_that_has_not_begun_to_decide_ends_in_time() {
+fn a_commit_that_cannot_locate_its_primary_fails_definitely_within_its_timeout() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let snapshot = client.snapshot().await?;

@@ -10,7 +10,7 @@ use tikv_mock::Failure;
 use crate::{SECOND, add_rule, calm, client_with, fail, with_old};
 
 #[test]
-fn it_begins_again_after_a_response() {
+fn the_retry_timeout_restarts_after_a_response() {
     calm(&[]).run(async |sim| {
         let client = with_old(&sim, &[]).await?.with_retry_timeout(2 * SECOND);
         let holder = client.begin_pessimistic().await?;
@@ -30,7 +30,7 @@ fn it_begins_again_after_a_response() {
 }
 
 #[test]
-fn it_stops_while_a_batch_is_queued() {
+fn the_retry_timeout_is_suspended_while_a_batch_is_queued() {
     let keys = ["a", "b", "c", "d", "e", "f"];
     calm(&keys[1..]).run(async move |sim| {
         let client = client_with(&sim, |config| config.txn.commit_concurrency = 1).await?;
@@ -50,7 +50,7 @@ fn it_stops_while_a_batch_is_queued() {
 }
 
 #[test]
-fn it_does_not_grow_with_the_number_of_failing_batches() {
+fn the_retry_timeout_does_not_grow_with_the_number_of_failing_batches() {
     let keys = ["a", "b", "c", "d", "e", "f"];
     calm(&keys[1..]).run(async move |sim| {
         let client = client_with(&sim, |config| config.txn.commit_concurrency = 1).await?;
@@ -65,7 +65,7 @@ fn it_does_not_grow_with_the_number_of_failing_batches() {
 }
 
 #[test]
-fn it_stops_behind_a_batch_that_waits_for_a_lock_and_then_moves() {
+fn the_retry_timeout_is_suspended_behind_a_batch_whose_lock_wait_ends_in_a_region_error() {
     calm(&["b", "c"]).run(async |sim| {
         let client = client_with(&sim, |config| config.txn.commit_concurrency = 1).await?;
         let holder = client.begin_pessimistic().await?;

@@ -44,7 +44,7 @@ async fn rate(sim: &Sim, client: &TransactionClient, time: Duration) -> Result<f
 }
 
 #[test]
-fn a_group_is_held_to_its_rate() {
+fn a_group_is_throttled_to_its_rate() {
     calm(&[]).run(async |sim| {
         let client = member(&sim).await?;
         put_group(&client, 20).await?;
@@ -86,7 +86,7 @@ fn a_group_may_exceed_its_rate_if_it_is_burstable() {
 }
 
 #[test]
-fn without_pd_a_group_goes_on_at_its_rate() {
+fn without_pd_a_group_keeps_its_rate() {
     calm(&[]).run(async |sim| {
         let client = member(&sim).await?;
         put_group(&client, 20).await?;
@@ -255,7 +255,7 @@ fn changes_of_a_group_reach_its_clients() {
 }
 
 #[test]
-fn pd_is_asked_for_units_only_while_a_client_uses_a_group() {
+fn units_are_requested_only_while_a_client_uses_a_group() {
     calm(&[]).run(async |sim| {
         let seen = Requests::record(&sim);
         let asked = || seen.count("AcquireTokenBuckets");
@@ -352,7 +352,7 @@ fn a_fill_rate_of_zero_is_refused() {
 }
 
 #[test]
-fn a_client_with_only_background_requests_notices_a_changed_group() {
+fn a_client_with_only_background_requests_applies_changes_of_its_group() {
     calm(&[]).run(async |sim| {
         let admin = sim.client().await?;
         let mut group = ResourceGroup::new("g", 1_000);

@@ -39,7 +39,7 @@ fn stores_are_listed_with_their_labels() {
 }
 
 #[test]
-fn stores_that_do_not_answer_say_so_and_removed_ones_are_gone() {
+fn a_stopped_store_is_listed_as_not_reachable_and_a_tombstone_is_omitted() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         client.snapshot().await?.get("a").await?;
@@ -107,7 +107,7 @@ pub(crate) fn change(sim: &Sim, store: u64, change: impl FnOnce(&mut metapb::Sto
 
 /// A store moves to another address while nobody asks it for anything.
 #[test]
-fn a_new_address_is_known_before_a_request_fails() {
+fn the_periodic_refresh_loads_a_new_address_before_a_request_fails() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         client.snapshot().await?.get("a").await?;
@@ -134,7 +134,7 @@ async fn store(client: &TransactionClient, id: u64) -> tikv_core::Result<Store> 
 }
 
 #[test]
-fn a_store_comes_back_with_another_address_and_labels() {
+fn a_restarted_store_is_reachable_with_its_new_address_and_labels() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         client.snapshot().await?.get("a").await?;

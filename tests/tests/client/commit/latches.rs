@@ -25,7 +25,7 @@ fn is_conflict_with(error: &Error, other: u64) -> bool {
 }
 
 #[test]
-fn a_commit_that_can_only_conflict_is_not_sent() {
+fn a_conflict_at_a_latch_fails_the_commit_without_a_prewrite() {
     calm(&[]).run(async |sim| {
         let seen = Requests::record(&sim);
         let client = client_with_latches(&sim).await?;

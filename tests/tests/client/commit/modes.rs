@@ -272,10 +272,10 @@ fn prewrite_fail_with_undetermined_result() {
     }
 }
 
-/// Stores answer so when a region has moved away, which is common. A later conflict must still be
-/// one.
+/// A prewrite is often undetermined because its region has moved. If the retry finds a conflict,
+/// the caller must get that conflict.
 #[test]
-fn a_conflict_settles_a_prewrite_that_may_have_been_executed() {
+fn a_conflict_after_an_undetermined_prewrite_is_a_definite_failure() {
     for options in [async_commit(), one_pc()] {
         calm(&["b"]).run(async |sim| {
             let client = sim.client().await?;
@@ -336,7 +336,7 @@ fn async_commit_context_cancel_causing_undetermined() {
 /// The answer to a one-phase commit is lost. When it is repeated, the deletion of the primary has
 /// been collected as garbage, and only another key says that the transaction is committed.
 #[test]
-fn a_repeated_one_phase_commit_is_not_taken_for_a_failure() {
+fn a_one_phase_commit_that_is_retried_after_gc_is_undetermined() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         client.snapshot().await?.get("a").await?;
@@ -401,7 +401,7 @@ fn async_commit_prewrite_cancelled() {
 /// The lock of a key in the way bounds the wait, and its owner does not decide whether this one
 /// commits.
 #[test]
-fn a_timeout_at_the_lock_of_another_transaction_is_a_plain_failure() {
+fn a_timeout_at_the_lock_of_another_transaction_is_a_definite_failure() {
     for options in [async_commit(), one_pc()] {
         calm(&["b"]).run(async |sim| {
             let client = sim.client().await?;
@@ -453,7 +453,7 @@ fn point_get_with_async_commit() {
 /// Each region of a later transaction meets the locks of an earlier one, whose secondaries are
 /// asked once.
 #[test]
-fn the_end_of_an_async_commit_is_found_out_once() {
+fn the_secondaries_of_an_abandoned_async_commit_are_checked_once() {
     let regions = calm(&["b", "c", "d"]);
     regions.run(async |sim| {
         let seen = Requests::record(&sim);
@@ -513,7 +513,7 @@ fn secondary_list_in_primary_lock() {
 
 /// A store that has served a read from the future can't commit at a timestamp that is soon enough.
 #[test]
-fn a_commit_that_would_be_too_late_goes_through_two_phases() {
+fn a_commit_above_its_max_commit_ts_falls_back_to_two_phases() {
     for options in [async_commit(), one_pc()] {
         calm(&["b"]).run(async |sim| {
             let client = sim.client().await?;
@@ -579,7 +579,7 @@ fn resolve_txn_fallback_from_async_commit() {
 
 /// A key that was inserted and deleted again is only checked, and gets no record of the commit.
 #[test]
-fn a_transaction_with_checks_commits_in_two_phases() {
+fn a_transaction_with_a_deleted_insertion_commits_in_two_phases() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let txn = client.begin().await?;
@@ -593,7 +593,7 @@ fn a_transaction_with_checks_commits_in_two_phases() {
 
 /// The locks of a crashed client can't be judged while one of their regions does not answer.
 #[test]
-fn a_read_fails_if_the_end_of_an_async_commit_cannot_be_found_out() {
+fn a_read_fails_if_the_secondaries_of_an_async_commit_cannot_be_checked() {
     calm(&["b"]).run(async |sim| {
         let driver = sim.driver();
         let gone = sim.client_on(&driver).await?;

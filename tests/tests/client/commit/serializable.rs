@@ -107,7 +107,7 @@ fn a_scan_conflicts_up_to_its_last_row() {
 }
 
 #[test]
-fn an_undo_keeps_the_reads_but_not_the_rows_that_were_hidden() {
+fn an_undo_keeps_the_read_set_without_rows_hidden_by_own_deletions() {
     let undone = async |txn: &Transaction| {
         let savepoint = txn.savepoint();
         txn.delete("b").await?;
@@ -118,7 +118,7 @@ fn an_undo_keeps_the_reads_but_not_the_rows_that_were_hidden() {
 }
 
 #[test]
-fn of_two_commits_that_block_each_other_the_younger_one_succeeds_at_once() {
+fn if_two_commits_block_each_other_the_younger_succeeds_at_once() {
     calm(&["m"]).run(async |sim| {
         let client = sim.client().await?;
         let (older, younger) = (
@@ -327,7 +327,7 @@ fn a_read_that_ends_after_the_commit_has_begun_fails() {
 }
 
 #[test]
-fn a_scan_whose_options_change_records_what_it_returns() {
+fn a_scan_whose_options_change_records_the_returned_rows() {
     let started = async |txn: &Transaction| {
         let mut scan = txn.scan("d"..="g");
         scan.try_next().await.map(|_| scan)
@@ -355,7 +355,7 @@ fn a_scan_whose_options_change_records_what_it_returns() {
 }
 
 #[test]
-fn a_crowd_that_writes_to_the_range_that_it_scans_needs_few_attempts() {
+fn concurrent_calls_that_write_to_their_scanned_range_need_few_attempts() {
     uneven(1).run(async |sim| {
         let client = sim.client().await?.with_timeout(SECOND * 60);
         let attempts = &std::cell::Cell::new(0);

@@ -115,7 +115,7 @@ fn busy_for(sim: &Sim, command: &'static str) -> Arc<AtomicBool> {
 }
 
 #[test]
-fn the_recovery_of_an_async_commit_does_not_take_a_collected_record_for_a_rollback() {
+fn the_recovery_of_an_async_commit_does_not_mistake_a_collected_record_for_a_rollback() {
     for overwritten in [&["m"][..], &["m", "x"]] {
         patient(&["m", "x"]).run(async move |sim| {
             let client = client_with(&sim, |_| {}).await?;
@@ -154,7 +154,7 @@ fn the_recovery_of_an_async_commit_does_not_take_a_collected_record_for_a_rollba
 }
 
 #[test]
-fn a_late_status_check_does_not_take_a_collected_record_for_a_second_outcome() {
+fn a_late_status_check_does_not_mistake_a_collected_record_for_a_second_outcome() {
     patient(&["m"]).run(async |sim| {
         let client = client_with(&sim, |_| {}).await?;
         let other = client_with(&sim, |_| {}).await?;

@@ -30,7 +30,7 @@ async fn commit_under(sim: &Sim, command: &'static str) -> tikv_core::Error {
 }
 
 #[test]
-fn a_commit_that_stays_stale_is_undetermined() {
+fn a_commit_that_always_gets_stale_command_is_undetermined() {
     Simulation::seed(1).start_without_faults().run(async |sim| {
         let error = commit_under(&sim, "Commit").await;
         assert!(error.is_undetermined(), "{error}");
@@ -39,7 +39,7 @@ fn a_commit_that_stays_stale_is_undetermined() {
 }
 
 #[test]
-fn a_prewrite_that_stays_stale_is_a_failure() {
+fn a_prewrite_that_always_gets_stale_command_is_a_definite_failure() {
     Simulation::seed(1).start_without_faults().run(async |sim| {
         let error = commit_under(&sim, "Prewrite").await;
         assert!(!error.is_undetermined(), "{error}");
@@ -63,7 +63,7 @@ async fn end_the_commit(sim: &Sim, point: CrashPoint) -> (RegionId, StoreId) {
 }
 
 #[test]
-fn a_commit_that_a_deposed_leader_called_stale_is_undetermined_without_another_answer() {
+fn a_commit_is_undetermined_if_no_leader_responds_after_stale_command() {
     for (point, held) in [
         (CrashPoint::Applied, Some("1")),
         (CrashPoint::Proposed { survives: true }, Some("1")),
@@ -95,7 +95,7 @@ fn a_commit_that_a_deposed_leader_called_stale_is_undetermined_without_another_a
 /// The commit is done and its answer lost. Then so much time passes that what it wrote is collected as
 /// garbage, and its repetition is refused.
 #[test]
-fn a_commit_whose_trace_is_gone_is_undetermined() {
+fn a_retried_commit_is_undetermined_if_gc_has_removed_its_record() {
     Simulation::seed(1).start_without_faults().run(async |sim| {
         let client = sim.client().await.expect("all is well");
         let txn = client.begin_with(two_phase()).await.expect("all is well");

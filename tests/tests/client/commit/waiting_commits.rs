@@ -31,7 +31,7 @@ pub(crate) async fn assert_readable(sim: &Sim, key: &str) -> Result<()> {
 }
 
 #[test]
-fn it_does_not_block_readers_of_its_other_keys() {
+fn a_waiting_commit_does_not_block_readers_of_its_other_keys() {
     for options in [TransactionOptions::optimistic, two_phase] {
         for (late, read_after) in [(0, 0), (0, 10), (2, 3)] {
             calm(&["m"]).run(async move |sim| {
@@ -54,7 +54,7 @@ fn it_does_not_block_readers_of_its_other_keys() {
 }
 
 #[test]
-fn a_large_one_does_not_block_readers_whichever_key_waits() {
+fn a_large_commit_does_not_block_readers_whichever_key_waits() {
     let modes = [
         TransactionOptions::optimistic,
         two_phase,
@@ -97,7 +97,7 @@ fn a_flush_whose_primary_waits_locks_no_other_key_of_its_region() {
 }
 
 #[test]
-fn a_pessimistic_one_does_not_block_readers_while_it_waits_for_an_async_commit() {
+fn a_pessimistic_commit_does_not_block_readers_while_it_waits_for_an_async_commit() {
     calm(&["m", "zz"]).run(async |sim| {
         let client = client_with(&sim, |_| {}).await?;
         let holder = client.begin().await?;
@@ -162,7 +162,7 @@ fn a_cycle_through_two_commits_ends_before_a_lock_expires() {
 }
 
 #[test]
-fn one_that_has_given_up_notices_the_rollback_of_the_holder() {
+fn a_deadlocked_commit_fails_with_a_conflict_soon_after_the_holder_rolls_back() {
     calm(&["m"]).run(async |sim| {
         let client = client_with(&sim, |_| {}).await?;
         let (holder, waiter) = holder_and_waiter(&client, TransactionOptions::optimistic()).await?;
@@ -177,7 +177,7 @@ fn one_that_has_given_up_notices_the_rollback_of_the_holder() {
 }
 
 #[test]
-fn it_commits_after_a_long_wait_if_it_was_in_nobodys_way() {
+fn a_commit_succeeds_after_a_long_wait_if_it_blocks_no_other_transaction() {
     calm(&["m"]).run(async |sim| {
         let client = client_with(&sim, |_| {}).await?;
         let (holder, waiter) = holder_and_waiter(&client, TransactionOptions::optimistic()).await?;
@@ -190,7 +190,7 @@ fn it_commits_after_a_long_wait_if_it_was_in_nobodys_way() {
 }
 
 #[test]
-fn a_large_one_waits_for_as_long_as_a_small_one() {
+fn a_large_commit_waits_for_a_lock_as_long_as_a_small_commit() {
     for (held, commits) in [("a", true), ("z", false)] {
         calm(&["m"]).run(async move |sim| {
             let client = client_with(&sim, |_| {}).await?;
@@ -213,7 +213,7 @@ fn a_large_one_waits_for_as_long_as_a_small_one() {
 }
 
 #[test]
-fn an_undetermined_one_that_never_gets_its_lock_is_rolled_back() {
+fn an_undetermined_commit_that_never_gets_its_lock_is_rolled_back() {
     let run = calm(&["m"]).configure(|config| config.call_deadline_after_faults = 600 * SECOND);
     run.run(async |sim| {
         let client = client_with(&sim, |_| {}).await?;

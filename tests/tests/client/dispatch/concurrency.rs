@@ -28,7 +28,7 @@ fn logs() -> KeyRange {
 }
 
 #[test]
-fn raw_calls_keep_to_the_limit_of_a_store() {
+fn raw_calls_stay_within_max_in_flight() {
     one_store().run(async |sim| {
         let mut config = ProtocolConfig::default();
         config.stores.max_in_flight = LIMIT;
@@ -49,7 +49,7 @@ fn raw_calls_keep_to_the_limit_of_a_store() {
 }
 
 #[test]
-fn transactions_and_range_tasks_keep_to_the_limit_of_a_store() {
+fn transactions_and_range_tasks_stay_within_max_in_flight() {
     one_store().run(async |sim| {
         let client = client_with(&sim, |config| config.stores.max_in_flight = LIMIT).await?;
         client.regions().split_at(keys(32)).await?;
@@ -79,7 +79,7 @@ fn transactions_and_range_tasks_keep_to_the_limit_of_a_store() {
 }
 
 #[test]
-fn a_round_of_gc_keeps_to_the_limit_of_a_store() {
+fn a_round_of_gc_stays_within_max_in_flight() {
     one_store().run(async |sim| {
         let client = client_with(&sim, |config| config.stores.max_in_flight = LIMIT).await?;
         // More than three parts of 128 regions.

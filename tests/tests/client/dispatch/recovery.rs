@@ -28,7 +28,7 @@ fn connecting_waits_for_pd_as_long_as_configured() {
 }
 
 #[test]
-fn atomic_writes_leave_a_store_that_does_not_answer() {
+fn after_an_atomic_write_gets_no_response_the_next_finds_the_new_leader() {
     calm(&[]).run(async |sim| {
         let raw = sim.raw_client().await?.with_atomic();
         raw.put("k", "1").await?;
@@ -42,7 +42,7 @@ fn atomic_writes_leave_a_store_that_does_not_answer() {
 }
 
 #[test]
-fn a_region_that_expires_during_a_pause_is_loaded_again() {
+fn a_region_that_expires_during_a_backoff_is_loaded_again() {
     // The backoff for a busy store is at least a second.
     for (ttl, expected) in [(SECOND / 4, 2), (60 * SECOND, 1)] {
         calm(&[]).run(async |sim| {
@@ -130,7 +130,7 @@ fn an_epoch_error_that_names_no_usable_region_uses_up_the_budget() {
 }
 
 #[test]
-fn the_probes_of_a_hung_store_are_no_slow_calls() {
+fn the_probes_of_a_hung_store_are_not_reported_as_slow_calls() {
     let run = calm(&[]).configure(|config| config.fault_duration = 600 * SECOND);
     run.run(async |sim| {
         let (record, client) = ClientRecord::connect(&sim).await?;

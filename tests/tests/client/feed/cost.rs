@@ -13,7 +13,7 @@ fn key(index: usize) -> String {
 }
 
 #[test]
-fn feeds_share_a_call_and_leave_it_one_by_one() {
+fn feeds_share_a_stream_that_closes_with_the_last_feed() {
     calm(&[]).run(async |sim| {
         let (client, service) = (sim.client().await?, sim.cluster().change_data());
         let watch = |index| client.watch(key(index)..=key(index)).into_future();
@@ -88,7 +88,7 @@ fn a_transaction_that_flushes_late_is_checked_once_for_all_regions_and_feeds() {
 }
 
 #[test]
-fn the_start_leaves_the_regions_that_it_has_no_time_for_to_the_feed() {
+fn a_feed_starts_although_its_timeout_is_too_short_for_all_regions() {
     calm(&[]).run(async |sim| {
         (1..200).for_each(|index| sim.cluster().split_at(key(index)));
         let limited = crate::client_with(&sim, |it| it.stores.max_in_flight = 16.try_into().ok());
@@ -104,7 +104,7 @@ fn the_start_leaves_the_regions_that_it_has_no_time_for_to_the_feed() {
 }
 
 #[test]
-fn scans_that_lead_to_nothing_become_rare() {
+fn registrations_back_off_while_the_feed_makes_no_progress() {
     for error in [
         None,
         Some(RegistrationError::Congested),
@@ -149,7 +149,7 @@ fn feeds_wait_for_the_scans_of_each_other() {
 }
 
 #[test]
-fn occasional_writes_of_keys_with_r_do_not_cause_a_scan_each() {
+fn repeated_writes_with_prefix_r_cause_a_split_only_if_frequent_and_allowed() {
     for (may_split, seconds, regions) in [(true, 3, 3), (false, 3, 1), (true, 60, 1)] {
         calm(&[]).run(async move |sim| {
             let client = sim.client().await?;

@@ -50,7 +50,7 @@ impl Backlog {
 }
 
 #[test]
-fn a_backlog_is_sent_once() {
+fn a_backlog_that_spills_to_disk_is_received_once() {
     for (count, delay) in [
         (320, Duration::ZERO),
         (3_200, Duration::ZERO),
@@ -94,7 +94,7 @@ fn a_disk_that_fails_loses_nothing_and_is_reported() {
 }
 
 #[test]
-fn changes_that_cannot_be_read_back_come_from_the_stores_before_an_error() {
+fn unreadable_spilled_changes_are_fetched_again_before_a_later_error() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let backlog = Backlog::write(&sim, &client, 200).await?;

@@ -161,7 +161,7 @@ fn a_feed_finds_a_new_leader_while_pd_is_down() {
 }
 
 #[test]
-fn a_feed_goes_on_after_a_temporary_error() {
+fn a_feed_continues_after_a_temporary_error() {
     calm(&[]).run(async |sim| {
         let (client, service) = (sim.client().await?, sim.cluster().change_data());
         let mut feed = client.with_timeout(SECOND).watch("a".."e").await?;
@@ -200,7 +200,7 @@ fn a_dropped_future_loses_no_change() {
 }
 
 #[test]
-fn dropping_the_feed_or_closing_the_client_ends_its_calls() {
+fn dropping_the_feed_or_closing_the_client_ends_its_streams() {
     calm(&["c"]).run(async |sim| {
         let (client, service) = (sim.client().await?, sim.cluster().change_data());
         let mut feed = client.watch("a".."e").await?;
@@ -256,7 +256,7 @@ fn an_idle_feed_over_many_regions_sends_the_stores_nothing() {
 }
 
 #[test]
-fn a_driver_or_a_store_without_the_call_is_unsupported() {
+fn a_feed_is_unsupported_if_the_driver_or_the_store_lacks_its_stream() {
     calm(&[]).run(async |sim| {
         let (_, old_driver) = Observer::connect(&sim, Some(Box::new(|_| None))).await?;
         sim.cluster().change_data().serve_unimplemented(true);
@@ -275,7 +275,7 @@ fn a_driver_or_a_store_without_the_call_is_unsupported() {
 }
 
 #[test]
-fn a_generous_limit_of_requests_does_not_slow_the_start() {
+fn a_high_max_in_flight_does_not_slow_the_start() {
     calm(&[]).run(async |sim| {
         (1..160).for_each(|index| sim.cluster().split_at(format!("k/{index:03}")));
         let limited = crate::client_with(&sim, |it| it.stores.max_in_flight = 64.try_into().ok());
@@ -286,7 +286,7 @@ fn a_generous_limit_of_requests_does_not_slow_the_start() {
 }
 
 #[test]
-fn the_wait_for_scans_doubles_whatever_the_number_of_regions() {
+fn the_wait_for_scans_doubles_regardless_of_the_number_of_regions() {
     calm(&[]).run(async |sim| {
         (1..100).for_each(|index| sim.cluster().split_at(format!("k/{index:02}")));
         let service = sim.cluster().change_data();

@@ -17,7 +17,7 @@ async fn barriers(client: &TransactionClient) -> Result<Vec<(String, Timestamp)>
 }
 
 #[test]
-fn a_feed_that_gc_has_passed_fails_instead_of_leaving_a_gap() {
+fn a_feed_below_the_safe_point_fails_instead_of_leaving_a_gap() {
     calm(&[]).run(async |sim| {
         let (client, service) = (sim.client().await?, sim.cluster().change_data());
         service.refuse_registrations(9_999, RegistrationError::Congested);

@@ -27,7 +27,7 @@ fn assert_unsupported(error: Error, words: &str) {
 }
 
 #[test]
-fn empty_and_reversed_ranges_and_those_with_r_are_refused() {
+fn empty_and_reversed_ranges_and_those_with_prefix_r_are_refused() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         for (range, words) in [
@@ -45,7 +45,7 @@ fn empty_and_reversed_ranges_and_those_with_r_are_refused() {
 }
 
 #[test]
-fn send_does_not_reach_the_service() {
+fn send_refuses_change_data_requests() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let send = || client.send(Command::ChangeData(Default::default()));
@@ -102,7 +102,7 @@ fn r_keys_beside_the_range_make_the_feed_split_their_region() {
 }
 
 #[test]
-fn without_splits_that_is_an_error() {
+fn without_splits_keys_with_prefix_r_in_its_region_fail_the_feed() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         write_r_keys(&sim, &client);
@@ -254,7 +254,7 @@ fn a_commit_below_a_checkpoint_ends_the_feed() {
 
 /// As documented.
 #[test]
-fn range_deletions_and_high_sources_are_not_reported() {
+fn range_deletions_and_txn_sources_above_255_are_not_reported() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let mut feed = client.watch("a".."e").await?;

@@ -39,7 +39,7 @@ fn a_backlog_of_five_times_the_limit_arrives_whole() {
 }
 
 #[test]
-fn a_slow_application_costs_the_stores_nothing() {
+fn a_full_feed_closes_its_streams_until_the_application_reads() {
     calm(&["c"]).run(async |sim| {
         let (client, service) = (sim.client().await?, sim.cluster().change_data());
         let mut feed = client.watch("a".."e").max_bytes(LIMIT).await?;

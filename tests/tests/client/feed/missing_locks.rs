@@ -78,7 +78,7 @@ fn a_failed_transaction_of_this_client_does_not_delay_a_feed() {
 }
 
 #[test]
-fn a_prewrite_that_its_rollback_has_overtaken_leaves_no_lock() {
+fn a_prewrite_that_arrives_after_its_rollback_leaves_no_lock() {
     for ways in 1..10 {
         calm(&["b"]).run(async |sim| {
             let client = sim.client().await?;
@@ -170,7 +170,7 @@ fn a_feed_finds_the_keys_of_rollbacks_from_before_its_start() {
 }
 
 #[test]
-fn only_the_region_of_a_lock_without_a_trace_is_split() {
+fn only_the_region_of_a_missing_lock_with_an_unknown_key_is_split() {
     calm(&["c", "d", "e", "f", "g", "h"]).run(async |sim| {
         let (observer, client) = Observer::connect(&sim, None).await?;
         let (mut feed, _other) = (client.watch("b".."k").await?, client.watch("a".."b").await?);
@@ -184,7 +184,7 @@ fn only_the_region_of_a_lock_without_a_trace_is_split() {
 }
 
 #[test]
-fn a_feed_that_may_not_split_scans_ever_more_rarely() {
+fn a_feed_that_may_not_split_backs_off_at_a_missing_lock() {
     calm(&[]).run(async |sim| {
         let (observer, client) = Observer::connect(&sim, None).await?;
         let _other = sim.client().await?.watch("a".."b").await?;

@@ -102,7 +102,7 @@ fn readdress(mut message: ChangeDataEvent, to: &ChangeDataRequest, shift: u64) -
 }
 
 #[test]
-fn the_messages_of_a_real_store_give_its_versions() {
+fn the_messages_of_a_real_store_yield_the_recorded_writes() {
     let (mut scenarios, mut count) = (0, 0);
     for line in BufReader::new(GzDecoder::new(RECORDING)).lines() {
         let scenario: Json = serde_json::from_str(&line.unwrap()).unwrap();

@@ -30,7 +30,7 @@ fn a_feed_that_keeps_up_reports_nothing() {
 }
 
 #[test]
-fn each_cause_is_named_every_30_seconds() {
+fn a_lagging_feed_reports_the_cause_every_30_seconds() {
     let refuse = |error| {
         move |tikv: &Cluster| {
             tikv.change_data().refuse_registrations(9_999, error);

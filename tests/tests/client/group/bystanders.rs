@@ -120,7 +120,7 @@ fn a_call_that_is_always_polled_late_commits() {
 }
 
 #[test]
-fn a_timeout_at_any_step_is_truthful_and_spares_the_others() {
+fn a_timeout_at_any_step_has_the_correct_error_and_fails_no_other_member() {
     for is_fast in [true, false] {
         calm(&[]).run(async |sim| {
             let modes = |it: &mut tikv_core::ProtocolConfig| {
@@ -155,7 +155,7 @@ fn a_timeout_at_any_step_is_truthful_and_spares_the_others() {
 }
 
 #[test]
-fn a_stuck_group_delays_later_calls_for_a_second() {
+fn a_stuck_group_delays_later_calls_for_at_most_a_second() {
     calm(&[]).run(async |sim| {
         let client = grouping(&sim).await?;
         let _idle = idle_calls(&client);
@@ -170,7 +170,7 @@ fn a_stuck_group_delays_later_calls_for_a_second() {
 }
 
 #[test]
-fn an_update_that_keeps_does_not_wait_for_the_lock_that_others_need() {
+fn an_update_without_a_write_does_not_wait_for_a_lock_that_blocks_other_members() {
     calm(&[]).run(async |sim| {
         let client = grouping(&sim).await?;
         let _idle = idle_calls(&client);
@@ -278,7 +278,7 @@ fn the_latch_of_a_locked_key_delays_no_other_key() {
 }
 
 #[test]
-fn transact_gets_its_turn_beside_grouped_updates() {
+fn transact_is_not_starved_by_grouped_updates() {
     calm(&[]).run(async |sim| {
         let client = grouping(&sim).await?;
         let _idle = idle_calls(&client);

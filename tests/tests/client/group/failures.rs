@@ -34,7 +34,7 @@ fn no_result_and_no_retry_has_the_write_of_a_dropped_call() {
 }
 
 #[test]
-fn calls_that_keep_or_are_dropped_early_send_no_write() {
+fn a_group_of_read_only_updates_and_dropped_calls_sends_no_prewrite() {
     calm(&[]).run(async |sim| {
         let (client, requests) = (grouping(&sim).await?, Requests::record(&sim));
         let _idle = idle_calls(&client);

@@ -73,7 +73,7 @@ fn a_new_client_forms_groups_within_regions() {
 }
 
 #[test]
-fn a_split_is_no_error() {
+fn grouped_calls_succeed_after_their_region_splits() {
     calm(&[]).run(async |sim| {
         let client = grouping(&sim).await?;
         sim.cluster().split_at("b2");
@@ -132,7 +132,7 @@ fn a_group_keeps_the_configured_size_of_transactions() {
 }
 
 #[test]
-fn only_the_timeout_may_differ() {
+fn calls_share_a_group_only_if_all_options_but_the_timeout_are_equal() {
     calm(&[]).run(async |sim| {
         let client = grouping(&sim).await?;
         let _idle = idle_calls(&client);

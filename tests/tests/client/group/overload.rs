@@ -28,7 +28,7 @@ fn full_groups_do_not_wait_for_each_other() {
 }
 
 #[test]
-fn twice_the_capacity_of_a_key_keeps_the_rate_and_gives_definite_errors() {
+fn an_overloaded_key_keeps_its_commit_rate_and_excess_calls_fail_definitely() {
     // A group of 256 takes 80 ms: less than a tenth of the first timeout, and more of the second.
     for timeout in [SECOND, SECOND / 4] {
         calm(&[]).run(async |sim| {

@@ -51,7 +51,7 @@ fn a_store_without_heartbeats_is_not_waited_for() {
 
 /// A failed request, a probe, and the way to the next replica: nothing else delays the call.
 #[test]
-fn a_dead_leader_is_left_without_a_long_pause() {
+fn a_read_fails_over_from_a_stopped_leader_without_a_long_backoff() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         client.snapshot().await?.get("k").await?;

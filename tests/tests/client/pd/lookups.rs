@@ -16,7 +16,7 @@ use crate::{
 const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
 #[test]
-fn a_single_look_up_takes_one_round_trip() {
+fn a_single_lookup_takes_one_round_trip() {
     calm(&["b"]).run(async |sim| {
         let regions = sim.client().await?.regions();
         // Stores are known after the first one.
@@ -29,7 +29,7 @@ fn a_single_look_up_takes_one_round_trip() {
 }
 
 #[test]
-fn look_ups_that_wait_share_the_next_request() {
+fn lookups_that_wait_share_the_next_request() {
     calm(&KEYS[1..]).run(async |sim| {
         let client = sim.client().await?;
         client.regions().locate("z").await?;
@@ -54,7 +54,7 @@ fn look_ups_that_wait_share_the_next_request() {
 }
 
 #[test]
-fn a_look_up_that_ends_early_leaves_the_others_alone() {
+fn a_lookup_that_times_out_or_is_dropped_does_not_delay_other_lookups() {
     calm(&KEYS[1..]).run(async |sim| {
         let client = sim.client().await?;
         client.regions().locate("z").await?;
@@ -83,7 +83,7 @@ fn a_look_up_that_ends_early_leaves_the_others_alone() {
 
 /// What can go wrong with a request: it is repeated.
 #[test]
-fn look_ups_survive_what_happens_to_their_request() {
+fn lookups_are_retried_when_their_shared_request_fails() {
     let error = |kind: pdpb::ErrorType| {
         let error = pdpb::Error {
             r#type: kind.into(),
@@ -127,7 +127,7 @@ fn look_ups_survive_what_happens_to_their_request() {
 
 /// The member that led before refuses look-ups, whether it has regions or not.
 #[test]
-fn look_ups_follow_the_leader_of_pd() {
+fn lookups_follow_the_leader_of_pd() {
     for followers_answer in [false, true] {
         calm(&["m"]).run(async |sim| {
             let client = sim.client().await?;
@@ -174,7 +174,7 @@ fn the_leader_of_pd_is_found_by_a_client_that_only_looks_up_regions() {
 }
 
 #[test]
-fn look_ups_end_when_their_client_is_closed() {
+fn lookups_end_when_their_client_is_closed() {
     for millis in [0, 5, 15, 25] {
         calm(&KEYS[1..]).run(async |sim| {
             let driver = sim.driver();
@@ -200,7 +200,7 @@ fn look_ups_end_when_their_client_is_closed() {
 }
 
 #[test]
-fn look_ups_are_held_back_while_pd_is_overloaded() {
+fn the_circuit_breaker_suspends_lookups_while_pd_fails() {
     calm(&[]).run(async |sim| {
         let mut config = ProtocolConfig::default();
         let breaker = config.pd.circuit_breaker.insert(CircuitBreaker::default());
@@ -226,7 +226,7 @@ fn look_ups_are_held_back_while_pd_is_overloaded() {
 }
 
 #[test]
-fn a_deadline_during_the_second_look_up_names_the_failure_of_the_first() {
+fn a_deadline_during_the_second_lookup_names_the_failure_of_the_first() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let nothing = Response::BatchScanRegions(pdpb::BatchScanRegionsResponse {
@@ -247,7 +247,7 @@ fn a_deadline_during_the_second_look_up_names_the_failure_of_the_first() {
 }
 
 #[test]
-fn a_call_that_joins_a_look_up_late_has_its_own_budget() {
+fn a_call_that_joins_a_lookup_late_has_its_own_budget() {
     calm(&[]).run(async |sim| {
         let regions = sim.client().await?.regions();
         let locate = || {
@@ -269,7 +269,7 @@ fn a_call_that_joins_a_look_up_late_has_its_own_budget() {
 
 /// `QueryRegion` crashes a member of PD that is starting.
 #[test]
-fn not_even_the_applications_own_query_region_is_sent() {
+fn query_region_passed_to_send_is_served_by_other_requests() {
     calm(&["g", "p"]).run(async |sim| {
         forbid(&sim, &["QueryRegion"]);
         let client = sim.client().await?;
@@ -293,7 +293,7 @@ fn not_even_the_applications_own_query_region_is_sent() {
 }
 
 #[test]
-fn a_follower_serves_look_ups_on_every_version() {
+fn a_follower_serves_lookups_on_every_version() {
     for version in ["8.5.0", "master"] {
         let run = calm(&[]).configure(|config| config.pd_members = 3);
         run.server_version(version).run(async |sim| {

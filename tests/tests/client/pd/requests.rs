@@ -98,7 +98,7 @@ fn the_global_configuration_is_kept_by_pd() {
 }
 
 #[test]
-fn pd_allocates_ids_for_anybody() {
+fn ids_from_pd_increase_across_clients() {
     calm(&[]).run(async |sim| {
         let [pd, other] = both(&sim).await?;
         let one = AllocIdRequest {
@@ -111,7 +111,7 @@ fn pd_allocates_ids_for_anybody() {
 }
 
 #[test]
-fn keyspaces_are_listed() {
+fn more_keyspaces_than_one_page_are_listed_in_order() {
     calm(&[]).keyspace("shop").run(async |sim| {
         // More than PD lists at a time.
         sim.with_cluster(|cluster, now_ms| {
@@ -143,7 +143,7 @@ fn keyspaces_are_listed() {
 }
 
 #[test]
-fn service_safe_points_and_global_barriers_hold_back_gc() {
+fn service_safe_points_and_global_barriers_limit_the_gc_safe_point() {
     use std::time::Duration;
     use tikv_proto::pdpb::{SetGlobalGcBarrierRequest, UpdateServiceGcSafePointRequest};
 
@@ -177,7 +177,7 @@ fn service_safe_points_and_global_barriers_hold_back_gc() {
 }
 
 #[test]
-fn another_cluster_at_the_same_addresses_is_named() {
+fn another_cluster_at_the_same_addresses_is_a_cluster_id_mismatch() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let pd_members = sim.pd_endpoints().len() as u64;

@@ -117,7 +117,7 @@ fn no_change_is_lost_or_repeated_while_the_leader_changes() {
 }
 
 #[test]
-fn a_watch_leaves_a_former_leader_that_is_silent() {
+fn a_watch_moves_to_the_new_leader_if_the_former_is_unreachable() {
     three_members().run(async |sim| {
         let pd = sim.client().await?.pd();
         let mut watch = watch(&pd, None).await?;

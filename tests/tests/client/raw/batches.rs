@@ -9,7 +9,7 @@ use super::calm_raw;
 
 /// The part that is under way may be applied when the caller has written something else.
 #[test]
-fn an_atomic_batch_is_undetermined_if_it_fails_while_a_part_is_under_way() {
+fn an_atomic_batch_is_undetermined_if_it_fails_while_a_part_is_in_flight() {
     calm_raw(&["b"]).run(async |sim| {
         let plain = sim.raw_client().await?;
         let atomic = plain.with_atomic();

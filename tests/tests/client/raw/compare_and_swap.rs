@@ -53,7 +53,7 @@ use example::lead;
 use crate::{add_rule, clear_rules};
 
 #[test]
-fn one_of_two_leads() -> Result<()> {
+fn a_lease_is_refused_until_its_holder_releases_it() -> Result<()> {
     let cluster = Cluster::builder().server_version("8.5.0").raw_ttl().start();
     pollster::block_on(async {
         let raw = cluster.raw_client().await?;
@@ -128,7 +128,7 @@ fn a_key_is_deleted_if_it_holds_the_value() -> Result<()> {
 
 /// Such a store would write a value instead, and report success.
 #[test]
-fn a_store_that_cannot_compare_and_delete_is_not_asked_to() -> Result<()> {
+fn compare_and_delete_is_refused_on_a_store_that_lacks_it() -> Result<()> {
     for (version, is_known) in [("8.5.4", false), ("v9.0.0", true), ("10.1.0", true)] {
         let cluster = Cluster::builder()
             .config(|config| config.store_version = version.into())
@@ -150,7 +150,7 @@ fn a_store_that_cannot_compare_and_delete_is_not_asked_to() -> Result<()> {
 /// Wherever the leader stops, the client says either that nothing happened or that it does not know,
 /// and the value was not swapped twice.
 #[test]
-fn a_swap_whose_answer_is_lost_is_undetermined_and_not_repeated() {
+fn a_swap_whose_response_is_lost_is_undetermined_and_not_repeated() {
     let lost = CrashPoint::Proposed { survives: false };
     for (end, point, outcome, held) in [
         (CrashKind::StoreCrash, CrashPoint::Applied, None, "2"),
@@ -190,7 +190,7 @@ fn a_swap_whose_answer_is_lost_is_undetermined_and_not_repeated() {
 
 /// Repeated, it could overwrite what a compare-and-swap has written since.
 #[test]
-fn an_atomic_write_whose_answer_is_lost_is_undetermined_and_not_repeated() {
+fn an_atomic_write_whose_response_is_lost_is_undetermined_and_not_repeated() {
     Simulation::seed(1).start_without_faults().run(async |sim| {
         let plain = sim.raw_client().await.expect("all is well");
         let atomic = plain.with_atomic();

@@ -57,7 +57,7 @@ fn scan() {
 }
 
 #[test]
-fn a_scan_asks_no_more_regions_than_it_needs() {
+fn a_limited_scan_reads_no_more_regions_than_it_needs() {
     let regions = calm_raw(&["b", "c", "d"]);
     regions.run(async |sim| {
         let seen = Requests::record(&sim);
@@ -144,7 +144,7 @@ fn raw_checksum() {
 
 /// What client-go's tests of a real cluster do with 20,480 keys.
 #[test]
-fn many_rows_in_many_regions() {
+fn raw_calls_cover_many_rows_in_many_regions_with_and_without_a_keyspace() {
     for run in [calm_raw(&[]), calm_raw(&[]).keyspace("shop")] {
         run.run(async |sim| {
             let (raw, other) = (sim.raw_client().await?, sim.raw_client().await?);
@@ -156,7 +156,7 @@ fn many_rows_in_many_regions() {
 }
 
 #[test]
-fn regions_are_done_side_by_side_within_the_clients_timeout() {
+fn regions_are_processed_concurrently_within_the_clients_timeout() {
     let letters: Vec<&str> = "abcdefghijklmnopqrstuvwxyz".split("").collect();
     let borders = &letters[1..27];
     calm_raw(borders).run(async |sim| {

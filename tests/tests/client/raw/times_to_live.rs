@@ -66,7 +66,7 @@ fn each_value_of_a_batch_has_its_own_time_to_live() -> Result<()> {
 
 /// TiKV would panic.
 #[test]
-fn a_cluster_without_times_to_live_is_not_asked_for_one() {
+fn ttl_calls_are_refused_in_a_cluster_without_ttl() {
     calm_raw(&[]).run(async |sim| {
         let seen = Requests::record(&sim);
         let raw = sim.raw_client().await?;

@@ -66,7 +66,7 @@ fn a_leader_behind_a_partition_is_reached_through_another_store() {
 }
 
 #[test]
-fn more_requests_than_allowed_are_refused() {
+fn a_request_above_max_in_flight_is_refused() {
     calm(&[]).run(async |sim| {
         let one = |config: &mut ProtocolConfig| config.stores.max_in_flight = Some(NonZeroU32::MIN);
         let client = client(&sim, one).await?;

@@ -69,7 +69,7 @@ pub(crate) async fn read(snapshot: &Snapshot, value: &str) -> Result<()> {
 }
 
 #[test]
-fn each_kind_of_replica_read_goes_where_it_says() {
+fn each_replica_read_mode_uses_the_replicas_of_its_role() {
     calm(&[]).run(async |sim| {
         let seen = Requests::record(&sim);
         let client = sim.client().await?;
@@ -103,7 +103,7 @@ fn each_kind_of_replica_read_goes_where_it_says() {
 }
 
 #[test]
-fn every_sort_of_read_stays_in_its_zone_and_is_fresh() {
+fn reads_with_a_zone_label_stay_in_the_zone_and_see_the_latest_commit() {
     calm(&[]).run(async |sim| {
         let seen = Requests::record(&sim);
         label(&sim);
@@ -139,7 +139,7 @@ fn every_sort_of_read_stays_in_its_zone_and_is_fresh() {
 }
 
 #[test]
-fn a_stale_read_is_answered_by_any_replica_and_as_old_as_was_asked_for() {
+fn a_stale_read_has_the_requested_age_and_uses_a_follower_that_has_the_data() {
     calm(&[]).run(async |sim| {
         let seen = Requests::record(&sim);
         label(&sim);
@@ -173,7 +173,7 @@ fn a_stale_read_is_answered_by_any_replica_and_as_old_as_was_asked_for() {
 }
 
 #[test]
-fn a_busy_replica_is_passed_over_and_the_leader_answers_if_all_are_busy() {
+fn a_busy_replica_is_skipped_and_the_leader_is_read_if_all_are_busy() {
     calm(&[]).run(async |sim| {
         let seen = Requests::record(&sim);
         let client = sim.client().await?;
@@ -387,7 +387,7 @@ fn tikv_recovered_from_down() {
 }
 
 #[test]
-fn reads_go_back_to_a_replica_whose_store_has_restarted() {
+fn reads_return_to_a_replica_whose_store_has_restarted() {
     calm(&[]).run(async |sim| {
         let seen = Requests::record(&sim);
         label(&sim);

@@ -13,7 +13,7 @@ use tikv_mock::sim::{Fault, Faults, Sim, SimRng, Simulation};
 const KEYS: [&str; 4] = ["a", "g", "n", "t"];
 
 #[test]
-fn all_reads_of_a_version_agree_whatever_fails_and_whoever_answers() {
+fn all_reads_of_a_version_agree_on_all_replicas_under_faults() {
     all_reads_agree(15);
 }
 

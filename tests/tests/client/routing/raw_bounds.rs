@@ -1,4 +1,5 @@
-//! A cluster that is also used raw has regions whose bounds are no encoded keys.
+//! Transactions in a cluster where raw data has split regions. The boundaries of such regions are
+//! not valid in the encoding of transactional keys.
 
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use tikv_core::{Error, KeyRange, codec};
 use crate::calm;
 
 #[test]
-fn transactions_work_where_raw_data_has_split_regions() {
+fn raw_region_boundaries_fail_only_the_reverse_scans_of_transactions() {
     let bounds: [Bytes; 5] = [
         Bytes::from_static(b"raw"),
         Bytes::from_static(b"raw/1"),

@@ -279,7 +279,7 @@ fn before(symbols: &mut Symbols) -> ClusterState {
 }
 
 #[test]
-fn a_misplaced_request_is_answered_as_by_a_real_cluster() {
+fn a_misrouted_request_gets_the_same_response_as_from_a_real_cluster() {
     let wire = Wire::new();
     let mut symbols = Symbols::default();
     let mut cluster = before(&mut symbols);

@@ -175,7 +175,7 @@ fn stale_epoch() {
 }
 
 #[test]
-fn buckets_come_from_pd_and_outlast_a_reload() {
+fn buckets_from_pd_are_kept_when_their_region_is_reloaded() {
     calm(&["m"]).run(async |sim| {
         let region = cut_into_buckets(&sim, &["c", "f"]);
         report(&sim, &[region]);

@@ -188,7 +188,7 @@ fn the_steps_of_a_call_and_the_errors_that_it_handles_are_not_counted() {
 }
 
 #[test]
-fn a_held_row_is_no_outage_for_transact() {
+fn transact_does_not_treat_a_locked_row_as_an_outage() {
     for skips in [true, false] {
         calm(&[]).run(async move |sim| {
             let client = crate::with_old(&sim, &["job"]).await?;
@@ -217,7 +217,7 @@ fn a_held_row_is_no_outage_for_transact() {
 }
 
 #[test]
-fn a_request_that_outlives_its_dropped_call_is_no_timeout() {
+fn a_request_that_outlives_its_dropped_call_is_not_counted_as_a_timeout() {
     calm(&[]).run(async |sim| {
         let (client, counts) = Counting::client(&sim).await?;
         let snapshot = client.snapshot().await?.with_timeout(SECOND);

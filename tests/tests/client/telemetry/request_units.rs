@@ -259,7 +259,7 @@ fn send_request_async_update_tikv_ruv2() {
 }
 
 #[test]
-fn pd_is_told_the_traffic_between_zones() {
+fn traffic_between_zones_is_reported_to_pd() {
     calm(&[]).run(async |sim| {
         super::statistics::label_stores(&sim, "zone", "far");
         let requests = Requests::record(&sim);

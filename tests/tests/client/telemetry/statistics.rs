@@ -76,7 +76,7 @@ fn network_collector() {
 }
 
 #[test]
-fn traffic_with_tiflash_and_pd_is_counted_apart() {
+fn traffic_with_tiflash_and_pd_is_counted_separately() {
     calm(&[]).run(async |sim| {
         label(&sim, 2, "engine", "tiflash");
         label(&sim, 2, "zone", "far");
@@ -177,7 +177,7 @@ fn keys_found_in_the_cache_of_a_snapshot_are_counted() {
 }
 
 #[test]
-fn lock_calls_are_summed_up() {
+fn lock_statistics_are_the_totals_of_all_lock_calls() {
     calm(&["m"]).run(async |sim| {
         let (client, stats) = (sim.client().await?, Stats::new());
         sim.cluster().leave_lock("b", ROUND);
@@ -244,7 +244,7 @@ fn lock_calls_are_summed_up() {
 }
 
 #[test]
-fn the_stages_of_a_commit_are_counted_apart() {
+fn the_stages_of_a_commit_are_counted_separately() {
     calm(&["m"]).run(async |sim| {
         let (client, stats) = (sim.client().await?, Stats::new());
         sim.cluster().leave_lock("z", ROUND);

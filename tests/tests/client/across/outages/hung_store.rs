@@ -69,7 +69,7 @@ async fn with_leftover(sim: &Sim, leftover: &str, has_primary: bool) -> Result<T
 }
 
 #[test]
-fn a_transaction_goes_on_with_the_keys_of_other_stores() {
+fn a_transaction_commits_with_the_keys_of_other_stores() {
     for leftover in LEFTOVERS {
         for (has_primary, next) in [
             (true, None),
@@ -119,7 +119,7 @@ fn the_end_of_a_transaction_frees_the_keys_of_other_stores() {
 }
 
 #[test]
-fn a_call_behind_unfinished_work_names_the_store() {
+fn a_call_that_waits_for_a_hung_request_names_the_store() {
     for leftover in LEFTOVERS {
         long_run(&["m"]).run(async |sim| {
             let txn = with_leftover(&sim, leftover, true).await?;
@@ -134,7 +134,7 @@ fn a_call_behind_unfinished_work_names_the_store() {
 }
 
 #[test]
-fn the_retries_of_a_removal_spare_a_key_that_was_locked_again() {
+fn a_retried_lock_removal_skips_a_key_that_was_locked_again() {
     long_run(&["m"]).run(async |sim| {
         let (client, network, store) = set_up(&sim).await?;
         let txn = client
@@ -182,7 +182,7 @@ fn a_refused_lock_call_does_not_wait_for_its_other_batches() {
 }
 
 #[test]
-fn a_failed_commit_frees_other_keys_than_its_primary() {
+fn a_failed_commit_unlocks_its_secondaries_while_the_store_of_its_primary_hangs() {
     long_run(&["m"]).run(async |sim| {
         let (client, network, store) = set_up(&sim).await?;
         let options = TransactionOptions::pessimistic().async_commit(false);
@@ -219,7 +219,7 @@ fn an_undetermined_commit_names_the_store_that_hangs() {
 }
 
 #[test]
-fn a_rollback_does_not_spend_all_its_requests_on_one_store() {
+fn a_rollback_with_low_concurrency_unlocks_other_stores_while_one_hangs() {
     long_run(&["m"]).run(async |sim| {
         separate_leaders(&sim).await;
         let (client, network) = connect_with(&sim, |config| {

@@ -46,7 +46,7 @@ fn a_budget_applies_without_a_time_limit_or_if_the_program_has_set_it() {
 }
 
 #[test]
-fn a_call_that_joins_a_lookup_keeps_to_its_budget() {
+fn a_call_that_joins_a_lookup_fails_after_its_own_backoff_budget() {
     long_run(&[]).run(async |sim| {
         let (client, network) = connect(&sim).await?;
         network.fail(None, Fault::Refuse);

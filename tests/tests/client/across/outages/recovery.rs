@@ -116,7 +116,7 @@ fn a_request_that_fails_while_pd_serves_others_is_retried_at_most_twice_more() {
 }
 
 #[test]
-fn calls_that_have_retried_early_in_vain_end_with_the_next_recovery() {
+fn calls_whose_early_retry_failed_succeed_soon_after_the_next_recovery() {
     long_run(&[]).run(async |sim| {
         let (client, network) = connect(&sim).await?;
         network.fail(None, Fault::Refuse);
@@ -151,7 +151,7 @@ fn a_busy_store_gets_its_whole_backoff_although_it_serves_others() {
 }
 
 #[test]
-fn a_call_goes_to_the_new_leader_of_pd_without_a_backoff() {
+fn a_call_is_retried_at_the_new_leader_of_pd_without_a_backoff() {
     let run = calm(&[]).configure(|config| config.pd_members = 3);
     run.run(async |sim| {
         let client = sim.client().await?;

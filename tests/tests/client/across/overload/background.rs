@@ -57,7 +57,7 @@ fn tasks_do_not_pile_up_while_writes_hang_and_end_within_a_minute() {
 }
 
 #[test]
-fn commits_succeed_as_soon_as_writes_do() {
+fn a_commit_succeeds_as_soon_as_writes_stop_hanging() {
     calm(&["m"]).run(async |sim| {
         let (probe, client) = Probe::connect(&sim, |_| {}).await?;
         let options = TransactionOptions::optimistic();
@@ -71,7 +71,7 @@ fn commits_succeed_as_soon_as_writes_do() {
 
 #[test]
 #[ignore = "a measurement: ten simulated minutes"]
-fn tasks_grow_no_faster_than_callers() {
+fn background_tasks_are_bounded_per_caller_while_writes_hang() {
     for callers in [32, 320] {
         calm(&["m"]).run(async |sim| {
             let (probe, client) = Probe::connect(&sim, |_| {}).await?;
@@ -115,7 +115,7 @@ fn a_store_that_hangs_does_not_disturb_commits_to_others() {
 }
 
 #[test]
-fn secondaries_and_the_clean_up_of_readers_end_after_a_lock_ttl() {
+fn hung_secondary_commits_and_lock_resolution_stop_after_a_lock_ttl() {
     calm(&["m"]).run(async |sim| {
         let (probe, client) = Probe::connect(&sim, |_| {}).await?;
         let idle = probe.tasks();
@@ -134,7 +134,7 @@ fn secondaries_and_the_clean_up_of_readers_end_after_a_lock_ttl() {
 }
 
 #[test]
-fn a_clean_up_that_makes_progress_finishes_however_long_it_takes() {
+fn a_slow_cleanup_finishes_if_it_makes_progress() {
     let keys = ["a", "b", "c", "d", "e", "f"];
     for options in [two_phase(), TransactionOptions::pessimistic()] {
         for commits in [true, false] {

@@ -28,7 +28,7 @@ fn locks(sim: &Sim, prefix: &str) -> usize {
 }
 
 #[test]
-fn clean_up_that_backs_off_is_not_stalled() {
+fn a_cleanup_that_backs_off_does_not_count_as_stalled() {
     calm(&["m"]).run(async |sim| {
         let (_, client) = Probe::connect(&sim, |_| ()).await?;
         let all = lock_many(&client).await?;

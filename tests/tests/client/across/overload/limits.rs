@@ -19,7 +19,7 @@ fn assert_refused(result: Result<()>, option: &str) {
 }
 
 #[test]
-fn at_a_limit_new_transactions_are_refused_and_everything_else_goes_on() {
+fn at_a_limit_new_writers_are_refused_but_readers_and_lock_holders_continue() {
     type Change = fn(&mut ProtocolConfig);
     let limits: [(&str, Change); 2] = [
         ("txn.max_background_tasks", |it| {
@@ -94,7 +94,7 @@ fn raw_writes_are_refused_at_the_limit_of_bytes_until_their_callers_leave() {
 }
 
 #[test]
-fn clean_up_that_is_queued_at_a_busy_store_is_not_stopped() {
+fn a_cleanup_that_is_queued_at_a_busy_store_is_not_stopped() {
     calm(&["m"]).run(async |sim| {
         let (_, client) = Probe::connect(&sim, |it| it.txn.max_stalled_tasks = 1).await?;
         // The stores respond all the time, but the last commit waits for 10 s.

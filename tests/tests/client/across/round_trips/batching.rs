@@ -18,7 +18,7 @@ const KEYS: [&str; 9] = ["a", "b", "c", "d", "e", "f", "g", "h", "i"];
 const ROUND: Duration = WAY.saturating_mul(2);
 
 #[test]
-fn what_was_committed_with_the_primary_is_not_committed_again() {
+fn keys_in_the_batch_of_the_primary_are_not_committed_again() {
     calm(&["c"]).run(async |sim| {
         let seen = Requests::record(&sim);
         let client = sim.client().await?;
@@ -96,7 +96,7 @@ fn the_parts_of_a_region_that_was_split_are_sent_together() {
 }
 
 #[test]
-fn a_lock_knows_the_size_of_its_transaction_after_a_region_was_located_again() {
+fn a_prewrite_keeps_its_txn_size_after_a_region_error() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let txn = writing(&client, &["a", "b"]).await?;

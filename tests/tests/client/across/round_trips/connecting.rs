@@ -93,7 +93,7 @@ fn the_first_read_joins_the_lookup_of_the_microservice() {
 }
 
 #[test]
-fn a_failed_request_in_advance_costs_only_its_gain() {
+fn the_first_read_succeeds_if_the_early_service_mode_request_fails() {
     let no_mode = Response::GetClusterInfo(pdpb::GetClusterInfoResponse::default());
     calm(&[]).run(async |sim| {
         let driver = open_driver(&sim).await?;
@@ -124,7 +124,7 @@ fn only_timestamps_wait_for_the_lookup_of_their_allocator() {
 }
 
 #[test]
-fn callers_out_of_step_wait_little_more_than_a_round_trip_for_a_timestamp() {
+fn unsynchronized_callers_wait_little_more_than_a_round_trip_for_a_timestamp() {
     // The seed of `calm` paces the batches, as the tokio driver does.
     let run = calm(&[]).configure(|config| config.batch_commands = true);
     run.run(async |sim| {

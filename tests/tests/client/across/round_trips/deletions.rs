@@ -19,7 +19,7 @@ async fn take_first(txn: &Transaction, reverse: bool, skips: bool) -> Result<Opt
 }
 
 #[test]
-fn taking_the_first_row_with_a_new_scan_each_time_requests_linear_rows() {
+fn repeatedly_scanning_and_deleting_the_first_row_has_linear_cost() {
     for (reverse, skips) in [(false, false), (true, false), (false, true), (true, true)] {
         for count in [100, 400] {
             calm(&["k0050"]).run(async move |sim| {
@@ -53,7 +53,7 @@ fn taking_the_first_row_with_a_new_scan_each_time_requests_linear_rows() {
 }
 
 #[test]
-fn other_deletions_and_locks_keep_taking_the_first_row_linear() {
+fn repeatedly_deleting_the_first_row_has_linear_cost_despite_other_deletions_and_locks() {
     for kind in ["distant deletion", "both ends", "absent keys"] {
         calm(&[]).run(async move |sim| {
             (0..600).for_each(|number| sim.cluster().put(key(number), "1"));
@@ -76,7 +76,7 @@ fn other_deletions_and_locks_keep_taking_the_first_row_linear() {
 }
 
 #[test]
-fn a_row_that_is_added_between_the_deleted_ones_is_found() {
+fn a_scan_finds_a_row_that_was_inserted_between_deleted_rows() {
     for (reverse, added) in [(false, 0), (false, 50), (false, 78), (true, 98), (true, 20)] {
         calm(&[]).run(async move |sim| {
             (0..100).for_each(|number| sim.cluster().put(key(number), "1"));

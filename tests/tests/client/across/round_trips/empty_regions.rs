@@ -114,7 +114,7 @@ fn a_stream_that_was_not_awaited_finds_a_row_that_was_written_meanwhile() {
 }
 
 #[test]
-fn a_stream_discards_what_it_has_read_ahead_only_once() {
+fn a_stream_discards_its_prefetched_pages_only_once() {
     calm(&[]).run(async |sim| {
         regions(&sim, 60, 1000, &"1".into());
         let client = client_with(&sim, |_| {}).await?;

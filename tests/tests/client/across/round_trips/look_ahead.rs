@@ -66,7 +66,7 @@ fn two_raw_batches_fit_in_a_hundred_slots() {
 
 /// The next rows may have any size, so their number bounds the memory.
 #[test]
-fn parts_request_about_twice_the_rows_of_recent_regions() {
+fn a_look_ahead_requests_about_twice_the_rows_of_recent_regions() {
     calm(&[]).run(async |sim| {
         regions(&sim, 40, 1, &"1".into());
         for region in 0..40 {

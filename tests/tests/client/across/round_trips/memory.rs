@@ -135,7 +135,7 @@ async fn lock_each(sim: &Sim, keys: &[String]) -> Result<()> {
 }
 
 #[test]
-fn a_request_lists_few_of_the_transactions_that_earlier_reads_have_met() {
+fn a_request_lists_at_most_64_transactions_from_earlier_reads() {
     for count in [70, 700] {
         calm(&[]).run(async |sim| {
             let keys: Vec<String> = (0..count).map(|i| format!("k{i:04}")).collect();

@@ -31,7 +31,7 @@ fn a_read_takes_one_round_trip_and_a_write_two() {
 }
 
 #[test]
-fn a_write_keeps_to_the_configured_commit_protocols() {
+fn a_write_uses_only_the_configured_commit_protocols() {
     calm(&[]).run(async |sim| {
         for (async_commit, one_pc, expected) in [
             (false, true, (CommitMode::OnePhase, 2)),

@@ -70,7 +70,7 @@ fn a_thousand_small_regions_are_read_sixteen_at_once() {
 }
 
 #[test]
-fn raw_scans_look_ahead() {
+fn a_raw_scan_reads_200_empty_regions_within_30_round_trips() {
     calm(&[]).run(async |sim| {
         let keys: Vec<Bytes> = (1..200).map(|number| key(number).into()).collect();
         let split = sim.with_cluster(|cluster, now_ms| {
@@ -95,7 +95,7 @@ fn a_cold_reverse_scan_lists_only_regions_near_its_position() {
 }
 
 #[test]
-fn a_failure_ahead_is_not_seen_and_not_retried() {
+fn a_failed_look_ahead_is_neither_reported_nor_retried() {
     calm(&[]).run(async |sim| {
         regions(&sim, 40, 1, &"1".into());
         add_rule(&sim, |request| {
@@ -130,7 +130,7 @@ fn a_small_limit_requests_only_the_missing_rows() {
 }
 
 #[test]
-fn own_deletions_are_stepped_over_and_then_skipped() {
+fn rows_that_the_transaction_has_deleted_are_skipped_by_later_scan_requests() {
     for reverse in [false, true] {
         calm(&[]).run(async move |sim| {
             let nth = |number| key(if reverse { 1199 - number } else { number });

@@ -36,7 +36,7 @@ fn of_commit(body: impl AsyncFn(&Transaction) -> Result<()>) -> [u128; 2] {
 }
 
 #[test]
-fn a_reader_commits_without_a_request() {
+fn a_read_only_transaction_commits_without_a_request() {
     assert_eq!(
         of_commit(async |txn| txn.scan(..).count().await.map(drop)),
         [0, 0]
@@ -44,7 +44,7 @@ fn a_reader_commits_without_a_request() {
 }
 
 #[test]
-fn a_writer_of_all_that_it_has_read_commits_as_usual() {
+fn a_transaction_that_writes_every_key_it_has_read_commits_in_two_round_trips() {
     for count in [1, 100] {
         let trips = of_commit(async |txn| {
             txn.batch_get(keys().take(count)).await?;

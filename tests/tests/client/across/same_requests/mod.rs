@@ -24,7 +24,7 @@ use recording::{name_timestamps, take_requests};
 const DATA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/client-go-requests");
 
 #[test]
-fn client_go_sends_the_same() {
+fn requests_match_those_of_client_go_except_for_the_known_differences() {
     let mut differences = String::new();
     for row in std::fs::read_to_string(format!("{DATA}.jsonl"))
         .unwrap()

@@ -20,7 +20,7 @@ async fn lock_shared(client: &TransactionClient) -> Result<()> {
 }
 
 #[test]
-fn each_version_has_its_features() {
+fn a_feature_is_refused_only_on_versions_that_lack_it() {
     for (version, pipelined, shared, delete) in [
         ("8.5.0", false, false, false),
         ("8.5.2", true, false, false),

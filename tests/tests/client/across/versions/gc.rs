@@ -71,7 +71,7 @@ fn assert_too_old<T: std::fmt::Debug>(result: Result<T>) {
 }
 
 #[test]
-fn old_transactions_read_and_commit() {
+fn a_transaction_reads_and_commits_after_five_minutes_on_every_version() {
     for version in VERSIONS {
         calm(&[]).server_version(version).run(async |sim| {
             let client = sim.client().await?;
@@ -87,7 +87,7 @@ fn old_transactions_read_and_commit() {
 }
 
 #[test]
-fn a_round_stops_at_a_barrier_and_then_passes_it() {
+fn a_round_stops_at_a_barrier_until_the_barrier_is_dropped() {
     for version in VERSIONS {
         calm(&["g"]).server_version(version).run(async |sim| {
             let client = sim.client().await?;
@@ -176,7 +176,7 @@ fn reads_check_both_safe_points_of_other_collectors() {
 }
 
 #[test]
-fn a_safe_point_that_is_no_number_fails_old_reads() {
+fn a_malformed_safe_point_fails_reads_of_old_snapshots() {
     calm(&[]).server_version("8.5.7").run(async |sim| {
         let client = sim.client().await?;
         let old = client.snapshot().await?;
@@ -217,7 +217,7 @@ fn a_barrier_stops_tidb_unless_its_round_has_begun() {
 }
 
 #[test]
-fn a_renewal_that_tidb_has_overtaken_is_reported() {
+fn a_barrier_is_reported_lost_if_tidb_passes_it_before_its_renewal() {
     let run = calm(&[]).server_version("8.5.7");
     run.run(async |sim| {
         let (record, client) = ClientRecord::connect(&sim).await?;
@@ -255,7 +255,7 @@ fn a_round_stays_below_the_transactions_of_tidb() {
 }
 
 #[test]
-fn a_round_gives_notice_again_if_tidb_has_lowered_the_safe_point() {
+fn a_round_restarts_its_wait_if_tidb_has_lowered_the_safe_point() {
     calm(&[]).server_version("8.5.7").run(async |sim| {
         let (client, tidb) = (sim.client().await?, Tidb(sim.client().await?));
         let low = client.current_timestamp().await?;
@@ -317,7 +317,7 @@ fn a_higher_safe_point_that_a_round_overwrites_is_restored() {
 }
 
 #[test]
-fn a_barrier_stays_if_its_move_is_given_up_beside_tidb() {
+fn a_barrier_still_blocks_tidb_if_its_move_is_cancelled() {
     for ways in 1..24 {
         calm(&[]).server_version("8.5.7").run(async |sim| {
             let (client, tidb) = (sim.client().await?, Tidb(sim.client().await?));
@@ -426,7 +426,7 @@ fn a_dropped_round_leaves_no_claim_above_the_safe_point() {
 }
 
 #[test]
-fn names_that_pd_would_clean_as_paths_are_refused() {
+fn barrier_names_that_pd_would_normalize_as_paths_are_refused() {
     calm(&[]).server_version("8.5.7").run(async |sim| {
         let client = sim.client().await?;
         let (gc, at) = (client.gc(), client.current_timestamp().await?);

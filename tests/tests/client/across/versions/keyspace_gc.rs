@@ -45,7 +45,7 @@ fn no_round_runs_until_the_keyspace_is_archived() {
 }
 
 #[test]
-fn its_reads_and_barriers_take_the_safe_point_of_the_cluster_into_account() {
+fn reads_and_barriers_of_the_keyspace_also_use_the_safe_point_of_the_cluster() {
     calm(&[]).keyspace("shop").run(async |sim| {
         let (_, own) = own_keyspace(&sim).await?;
         let old = put(&own, "old").await?;
@@ -73,7 +73,7 @@ fn its_reads_and_barriers_take_the_safe_point_of_the_cluster_into_account() {
 }
 
 #[test]
-fn a_released_pd_ignores_the_setting() {
+fn on_pd_8_5_a_round_includes_a_keyspace_that_is_configured_for_its_own_gc() {
     let run = calm(&[]).server_version("8.5.7").keyspace("shop");
     run.run(async |sim| {
         let (_, own) = own_keyspace(&sim).await?;

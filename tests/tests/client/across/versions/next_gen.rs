@@ -39,7 +39,7 @@ fn the_read_options_of_a_snapshot_do_not_leave_the_leader() {
 }
 
 #[test]
-fn no_lock_is_forced() {
+fn fair_locking_is_refused_and_lock_requests_use_the_normal_wake_up_mode() {
     calm(&[]).run(async |sim| {
         let client = client_with(&sim, |config| config.next_gen = true).await?;
         add_rule(&sim, |request| {

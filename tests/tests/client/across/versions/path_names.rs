@@ -22,7 +22,7 @@ fn assert_refused<T>(result: Result<T, Error>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pd_8_5_gets_no_name_that_it_would_clean() {
+async fn names_that_pd_8_5_would_normalize_are_not_sent() {
     let cluster = of_version("8.5.7");
     let pd = cluster.client().await.unwrap().pd();
     forbid(
@@ -51,7 +51,7 @@ async fn pd_8_5_gets_no_name_that_it_would_clean() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn names_that_pd_keeps_are_sent() {
+async fn names_that_pd_does_not_normalize_are_sent() {
     for (version, names) in [("8.5.7", &["team/a", "..a"][..]), ("master", &PATHS)] {
         let pd = of_version(version).client().await.unwrap().pd();
         for name in names {
@@ -64,7 +64,7 @@ async fn names_that_pd_keeps_are_sent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_pd_gets_a_keyspace_or_a_configuration_item_that_leads_elsewhere() {
+async fn keyspace_and_configuration_names_with_path_traversal_are_refused() {
     let cluster = Cluster::start();
     let pd = cluster.client().await.unwrap().pd();
     forbid(

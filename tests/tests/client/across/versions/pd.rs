@@ -50,7 +50,7 @@ fn regions_are_found_on_the_first_release() {
 }
 
 #[test]
-fn single_look_ups_wait_for_one_of_32_lanes() {
+fn at_most_32_single_lookups_are_in_flight() {
     // With the short timeout, most give up their place in the queue and try again.
     for (timeout, round_trips) in [(3 * SECOND, 10..13), (3 * WAY, 10..1_000)] {
         calm(&[]).server_version("8.5.0").run(async |sim| {
@@ -67,7 +67,7 @@ fn single_look_ups_wait_for_one_of_32_lanes() {
 }
 
 #[test]
-fn a_look_up_that_is_not_polled_holds_no_lane() {
+fn a_lookup_that_is_not_polled_does_not_block_other_lookups() {
     calm(&[]).server_version("8.5.0").run(async |sim| {
         let regions = sim.client().await?.regions();
         regions.locate("a").await?;
@@ -85,7 +85,7 @@ fn a_look_up_that_is_not_polled_holds_no_lane() {
 }
 
 #[test]
-fn waiting_look_ups_share_the_response_for_their_region() {
+fn waiting_lookups_share_the_response_for_their_region() {
     calm(&["5"]).server_version("8.5.0").run(async |sim| {
         let regions = sim.client().await?.regions();
         let arrivals = Requests::record(&sim);
@@ -103,7 +103,7 @@ fn waiting_look_ups_share_the_response_for_their_region() {
 }
 
 #[test]
-fn look_ups_whose_callers_have_left_are_not_sent() {
+fn cancelled_lookups_are_not_sent() {
     calm(&[]).server_version("8.5.0").run(async |sim| {
         let regions = sim.client().await?.regions();
         regions.locate("a").await?;
@@ -117,7 +117,7 @@ fn look_ups_whose_callers_have_left_are_not_sent() {
 }
 
 #[test]
-fn failed_single_look_ups_open_the_circuit_breaker() {
+fn failed_single_lookups_open_the_circuit_breaker() {
     calm(&[]).server_version("8.5.0").run(async |sim| {
         let mut breaker = CircuitBreaker::default();
         (breaker.error_percent, breaker.min_requests_per_second) = (60, 0);
@@ -131,7 +131,7 @@ fn failed_single_look_ups_open_the_circuit_breaker() {
 }
 
 #[test]
-fn the_default_keyspace_is_listed_and_entered() {
+fn the_default_keyspace_is_listed_and_writable_on_every_version() {
     for version in VERSIONS {
         let run = calm(&[]).server_version(version).keyspace("shop");
         run.run(async |sim| {
@@ -210,7 +210,7 @@ fn a_client_in_a_keyspace_does_not_change_the_groups_of_the_cluster() {
 }
 
 #[test]
-fn the_rate_limit_is_no_final_refusal() {
+fn a_rate_limited_request_is_retried_on_every_version() {
     for version in VERSIONS {
         calm(&[]).server_version(version).run(async |sim| {
             let client = sim.client().await?;

@@ -12,7 +12,7 @@ use crate::{calm, fail, fail_once, two_phase, writing};
 
 /// `RegionNotFound`, which is frequent right after a split, leaves open whether the prewrite was applied.
 #[test]
-fn a_false_assertion_after_a_doubtful_prewrite_is_a_certain_failure() {
+fn a_failed_assertion_after_an_undetermined_prewrite_is_a_definite_failure() {
     for version in VERSIONS {
         calm(&[]).server_version(version).run(async |sim| {
             let options = TransactionOptions::optimistic().assertions(AssertionLevel::Strict);
@@ -28,7 +28,7 @@ fn a_false_assertion_after_a_doubtful_prewrite_is_a_certain_failure() {
 }
 
 #[test]
-fn a_repeated_commit_whose_lock_is_gone_is_a_certain_failure() {
+fn a_repeated_commit_whose_lock_is_gone_is_a_definite_failure() {
     for version in VERSIONS {
         calm(&[]).server_version(version).run(async |sim| {
             let (client, other) = (sim.client().await?, sim.client().await?);

@@ -110,7 +110,7 @@ fn mem_buffer_batch_get_cache() {
 }
 
 #[test]
-fn a_batch_get_that_a_flush_overtakes_is_not_cached() {
+fn a_batch_get_that_overlaps_a_flush_is_not_cached() {
     calm(&["m"]).run(async |sim| {
         let txn = begin(&sim.client().await?).await?;
         txn.batch_put([("a", "old"), ("z", "old")]).await?;

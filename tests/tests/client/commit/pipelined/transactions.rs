@@ -68,7 +68,7 @@ fn reads_combine_the_flushed_writes_with_the_buffer() {
 }
 
 #[test]
-fn a_small_one_is_committed_like_any_other() {
+fn a_small_pipelined_transaction_commits_without_a_flush() {
     calm(&[]).run(async |sim| {
         let seen = Requests::record(&sim);
         let client = sim.client().await?;
@@ -313,7 +313,7 @@ fn pipelined_flush_block() {
 }
 
 #[test]
-fn what_was_flushed_cannot_be_undone_or_scanned() {
+fn flushed_writes_cannot_be_undone_or_scanned() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let txn = begin(&client).await?;
@@ -334,7 +334,7 @@ fn what_was_flushed_cannot_be_undone_or_scanned() {
 }
 
 #[test]
-fn inserts_know_what_was_flushed() {
+fn an_insert_is_checked_against_flushed_writes() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         client
@@ -483,7 +483,7 @@ fn a_rollback_covers_all_flushes_and_the_one_in_flight() {
 }
 
 #[test]
-fn a_failed_read_of_flushed_data_is_no_missing_key() {
+fn a_failed_read_of_flushed_data_returns_an_error() {
     calm(&[]).run(async |sim| {
         let txn = begin(&sim.client().await?).await?;
         txn.put("k", "new").await?;
@@ -507,7 +507,7 @@ fn a_failed_read_of_flushed_data_is_no_missing_key() {
 }
 
 #[test]
-fn a_read_that_the_commit_overtakes_returns_no_old_value() {
+fn a_read_in_flight_fails_if_its_transaction_commits_first() {
     calm(&[]).run(async |sim| {
         let txn = begin(&sim.client().await?).await?;
         txn.put("k", "new").await?;

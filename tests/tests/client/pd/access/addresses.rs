@@ -29,7 +29,7 @@ fn assert_advice<T>(result: Result<T>, option: Option<&str>) {
 }
 
 #[test]
-fn the_given_endpoint_is_asked_after_all_members_have_moved() {
+fn the_configured_endpoint_is_queried_after_all_members_have_moved() {
     with_members(1).run(async |sim| {
         let driver = Routed::new(&sim);
         let client = connect(&driver, SERVICE).await?;
@@ -44,7 +44,7 @@ fn the_given_endpoint_is_asked_after_all_members_have_moved() {
 }
 
 #[test]
-fn the_given_endpoint_must_lead_to_the_same_cluster() {
+fn a_configured_endpoint_that_reports_another_cluster_is_not_used() {
     with_members(1).run(async |sim| {
         let driver = Routed::new(&sim);
         let client = connect(&driver, SERVICE).await?;
@@ -129,7 +129,7 @@ fn errors_name_the_option_for_the_address_of_a_timestamp_server() {
 }
 
 #[test]
-fn an_address_of_pd_that_was_given_or_reached_gets_no_advice() {
+fn errors_name_no_option_for_a_configured_or_previously_reached_address() {
     with_members(1).run(async |sim| {
         let advertised = url_of(&sim, 0);
         let driver = Routed::new(&sim);

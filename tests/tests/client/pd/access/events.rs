@@ -74,7 +74,7 @@ fn a_leader_that_serves_timestamps_but_no_members_is_available() {
 
 /// The times are those of the book.
 #[test]
-fn a_new_member_is_known_before_the_old_one_leaves() {
+fn a_new_member_is_discovered_before_the_old_one_leaves() {
     for (ages, overlap) in [(0..60, 30), (200..260, 90)] {
         for age in ages.step_by(7) {
             with_members(2).run(async |sim| {

@@ -21,7 +21,7 @@ async fn is_forwarded(client: &TransactionClient, driver: &Routed) -> Result<boo
 }
 
 #[test]
-fn a_follower_forwards_until_the_leader_is_back() {
+fn a_follower_forwards_until_the_leader_is_reachable_again() {
     for version in ["8.5.6", "master"] {
         with_members(3).server_version(version).run(async |sim| {
             let driver = Routed::new(&sim);
@@ -82,7 +82,7 @@ fn forwarding_survives_the_loss_of_the_follower_and_a_new_leader() {
 }
 
 #[test]
-fn timestamps_go_to_the_leader_unless_the_option_and_the_driver_forward() {
+fn timestamp_requests_are_forwarded_only_if_the_option_and_the_driver_allow_it() {
     with_members(3).run(async |sim| {
         for forwarding in [false, true] {
             let (driver, leader) = (Routed::new(&sim), url_of(&sim, 0));

@@ -82,7 +82,7 @@ fn a_request_is_repeated_only_if_that_is_safe() {
 }
 
 #[test]
-fn a_request_waits_for_an_election_and_goes_to_the_new_leader() {
+fn a_request_waits_for_an_election_and_is_retried_at_the_new_leader() {
     let run = calm(&[]).configure(|config| config.pd_members = 3);
     run.run(async |sim| {
         let (driver, client) = Scripted::connect(&sim, Default::default()).await?;

@@ -4,7 +4,7 @@ use tikv_core::Result;
 use tikv_core::txn::buffer::MemBuffer;
 
 #[test]
-fn checkpoints_are_ordered() -> Result<()> {
+fn a_checkpoint_after_a_write_is_greater_until_the_write_is_reverted() -> Result<()> {
     let mut buffer = MemBuffer::new();
     buffer.put(b"a", b"1")?;
     let first = buffer.checkpoint();

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn transactions_that_take_no_locks_get_their_share() {
+fn transactions_that_take_no_locks_are_not_starved_on_a_busy_key() {
     data_centre().run(async |sim| {
         let all = clients(&sim, 4).await?;
         slow_writes(&sim, ms(10));
@@ -26,7 +26,7 @@ fn transactions_that_take_no_locks_get_their_share() {
 }
 
 #[test]
-fn a_short_timeout_is_enough_beside_long_queues() {
+fn a_call_with_a_short_timeout_commits_beside_long_queues() {
     let cases = [
         (Write::Put, 4),
         (Write::Update, 4),
@@ -86,7 +86,7 @@ fn a_closure_with_time_for_two_runs_commits_beside_another_client() {
 }
 
 #[test]
-fn an_own_retry_loop_commits_beside_slow_closures_of_many_clients() {
+fn a_manual_retry_loop_commits_beside_slow_closures_of_many_clients() {
     data_centre().run(async |sim| {
         let (all, is_done) = (clients(&sim, 11).await?, Cell::new(false));
         slow_writes(&sim, ms(5));
@@ -161,7 +161,7 @@ fn a_backlog_of_one_client_does_not_stop_other_writers() {
 }
 
 #[test]
-fn the_last_winner_does_not_keep_a_key_from_an_equally_slow_loop() {
+fn slow_closures_do_not_starve_an_equally_slow_manual_retry_loop() {
     data_centre().run(async |sim| {
         let (all, is_done) = (clients(&sim, 3).await?, Cell::new(false));
         slow_writes(&sim, ms(5));

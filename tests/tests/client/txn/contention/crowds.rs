@@ -23,7 +23,7 @@ async fn book(
 }
 
 #[test]
-fn a_crowd_is_about_as_fast_as_one_caller() {
+fn concurrent_calls_on_a_range_take_about_as_long_as_sequential_calls() {
     for (count, prefix) in [(1, "seat/"), (4, "seat/"), (20, "")] {
         data_centre().run(async |sim| {
             let all = clients(&sim, count).await?;
@@ -149,7 +149,7 @@ fn a_wait_for_a_crashed_clients_lock_does_not_lengthen_the_backoff() {
 }
 
 #[test]
-fn a_crowd_that_finds_nothing_to_write_ends_together() {
+fn concurrent_calls_that_write_nothing_do_not_take_turns() {
     for (count, sold_out) in [(1, Ok(())), (4, Ok(())), (4, Err(tikv_core::Error::Closed))] {
         data_centre().run(async |sim| {
             let (all, began) = (clients(&sim, count).await?, sim.now());
@@ -175,7 +175,7 @@ fn a_crowd_that_finds_nothing_to_write_ends_together() {
 }
 
 #[test]
-fn the_timeouts_of_a_crowd_name_the_store_that_is_down() {
+fn the_timeouts_of_queued_calls_name_the_store_that_is_down() {
     let run = data_centre().configure(|config| config.stores = 1);
     run.run(async |sim| {
         let all = clients(&sim, 2).await?;

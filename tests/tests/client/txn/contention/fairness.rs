@@ -28,7 +28,7 @@ fn commits_within(limit: Duration, own: Write, others: Write) {
 }
 
 #[test]
-fn each_kind_of_write_commits_among_each_other_kind() {
+fn no_kind_of_write_is_starved_by_another_kind() {
     for (own, others) in QUICK.into_iter().flat_map(|own| QUICK.map(|it| (own, it))) {
         // A call locks once it is a second old.
         commits_within(ms(1_500), own, others);
@@ -43,7 +43,7 @@ fn a_long_closure_commits_in_its_third_run() {
 }
 
 #[test]
-fn a_timeout_just_above_the_needed_time_changes_nothing() {
+fn a_call_commits_if_its_timeout_is_just_above_the_needed_time() {
     data_centre().run(async |sim| {
         let all = clients(&sim, 1).await?;
         slow_writes(&sim, ms(5));
@@ -82,7 +82,7 @@ fn a_transaction_on_several_busy_keys_commits() {
 }
 
 #[test]
-fn clients_pass_a_key_on_in_two_round_trips() {
+fn clients_on_a_busy_key_commit_about_once_in_two_round_trips() {
     calm(&[]).run(async |sim| {
         let all = clients(&sim, 4).await?;
         let time = sim.sleep(400 * crate::WAY);
@@ -93,7 +93,7 @@ fn clients_pass_a_key_on_in_two_round_trips() {
 }
 
 #[test]
-fn a_long_queue_does_not_wait_for_a_round_of_slow_locks_for_each_call() {
+fn queued_calls_do_not_each_wait_for_all_slow_lock_holders() {
     for write in [Write::Put, Write::Update, Write::TwoKeys] {
         data_centre().run(async |sim| {
             let all = clients(&sim, 2).await?;
@@ -149,7 +149,7 @@ fn closures_that_read_their_start_timestamp_commit_in_a_long_queue() {
 }
 
 #[test]
-fn concurrent_first_locks_do_not_wait_where_the_deadlock_detector_is_blind() {
+fn concurrent_first_locks_cause_no_undetected_deadlock() {
     data_centre().run(async |sim| {
         let client = client_with(&sim, |_| {}).await?.with_timeout(ms(5_000));
         slow_writes(&sim, ms(5));

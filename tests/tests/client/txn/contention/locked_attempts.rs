@@ -48,7 +48,7 @@ fn a_write_of_another_key_after_the_snapshot_is_a_conflict() {
 }
 
 #[test]
-fn insertions_are_checked() {
+fn an_insert_under_a_lock_fails_if_the_key_exists() {
     for (key, exists) in [("k", true), ("z", true), ("new", false)] {
         for is_deleted in [false, true] {
             data_centre().run(async |sim| {

@@ -4,7 +4,7 @@ use super::*;
 use crate::{Requests, fail};
 
 #[test]
-fn twice_the_capacity_keeps_the_rate_and_gives_definite_errors() {
+fn an_overloaded_key_keeps_its_commit_rate_and_excess_calls_fail_definitely() {
     let writes = [
         Write::Update,
         Write::Transact(ms(60)),

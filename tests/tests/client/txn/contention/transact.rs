@@ -79,7 +79,7 @@ fn is_fair(took: &[Duration]) -> bool {
 }
 
 #[test]
-fn every_caller_gets_its_turn_whatever_its_error_type_is() {
+fn callers_with_a_custom_error_type_are_served_fairly() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let same = vec![client.clone(); 8];
@@ -117,7 +117,7 @@ fn a_timeout_bounds_all_attempts_together() {
 
 /// The outer transaction reads what the inner one writes, so that it can never commit.
 #[test]
-fn a_call_that_always_conflicts_says_so() {
+fn a_call_that_always_conflicts_names_the_conflict_at_its_timeout() {
     calm(&[]).run(async |sim| {
         let (record, client) = ClientRecord::connect(&sim).await?;
         let bounded = client.with_timeout(Duration::from_secs(3));
@@ -219,7 +219,7 @@ fn transfers_are_quick(options: fn() -> TransactionOptions) {
 }
 
 #[test]
-fn pessimistic_transfers_are_quick() {
+fn concurrent_pessimistic_transfers_each_commit_within_six_seconds() {
     transfers_are_quick(TransactionOptions::pessimistic);
 }
 
@@ -281,7 +281,7 @@ fn transact_refuses_a_start_timestamp() {
 
 /// The first attempt conflicts. The second one loses its place in the queue, and fails without naming a key.
 #[test]
-fn a_call_that_was_passed_over_does_not_wait_for_an_empty_queue() {
+fn a_call_that_lost_its_turn_does_not_wait_for_an_empty_queue() {
     calm(&[]).run(async |sim| {
         let (client, attempts) = (sim.client().await?, Cell::new(0));
         let end = sim.now() + Duration::from_secs(20);
@@ -323,7 +323,7 @@ mod slow {
 
     #[test]
     #[ignore = "slow: `just slow` runs it"]
-    fn callers_in_other_processes_get_their_turn_too() {
+    fn callers_of_different_clients_are_served_fairly() {
         for races in [true, false] {
             let options = match races {
                 true => TransactionOptions::optimistic,
@@ -353,7 +353,7 @@ mod slow {
 
     #[test]
     #[ignore = "slow: `just slow` runs it"]
-    fn optimistic_transfers_are_quick() {
+    fn concurrent_optimistic_transfers_each_commit_within_six_seconds() {
         transfers_are_quick(TransactionOptions::optimistic);
     }
 }

@@ -28,7 +28,7 @@ fn safe_points(sim: &Sim) -> (Timestamp, Timestamp) {
 }
 
 #[test]
-fn a_round_removes_what_no_valid_snapshot_needs() {
+fn a_round_invalidates_old_snapshots_and_keeps_the_newest_version() {
     calm(&["g", "p"]).run(async |sim| {
         let client = sim.client().await?;
         let old = client.snapshot_at(put(&client, "old").await?);
@@ -125,7 +125,7 @@ fn a_barrier_keeps_old_versions_until_it_is_dropped() {
 }
 
 #[test]
-fn a_barrier_protects_the_transaction_that_began_there() {
+fn a_barrier_at_its_start_timestamp_protects_a_transaction() {
     calm(&["g", "p"]).run(async |sim| {
         let client = sim.client().await?;
         let txn = client.begin_with(TransactionOptions::pipelined()).await?;
@@ -175,7 +175,7 @@ fn a_barrier_is_moved_by_one_with_the_same_name() {
 
 /// The call is dropped after PD has moved the barrier.
 #[test]
-fn a_barrier_stays_where_it_is_if_its_move_is_given_up() {
+fn a_barrier_keeps_its_timestamp_if_its_move_is_cancelled() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let (gc, ttl) = (client.gc(), 6 * HOUR);
@@ -217,7 +217,7 @@ fn a_lost_barrier_is_reported_once() {
 }
 
 #[test]
-fn a_barrier_outlives_a_time_without_pd() {
+fn a_barrier_survives_an_outage_of_pd() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let at = client.current_timestamp().await?;
@@ -365,7 +365,7 @@ fn a_worker_reports_rounds_that_fail() {
 }
 
 #[test]
-fn a_worker_goes_on_with_a_round_that_failed() {
+fn a_worker_resumes_a_round_that_failed() {
     calm(&[]).run(async |sim| {
         let (record, client) = ClientRecord::connect(&sim).await?;
         let _worker = client.gc().worker(MINUTE);
@@ -437,7 +437,7 @@ fn each_round_is_run_by_one_of_all_workers() {
 }
 
 #[test]
-fn another_worker_finishes_a_round_that_was_given_up() {
+fn another_worker_finishes_a_round_that_was_cancelled() {
     calm(&[]).run(async |sim| {
         let (first, second) = (sim.client().await?, sim.client().await?);
         let target = first.current_timestamp().await?;
@@ -532,7 +532,7 @@ fn one_of_many_workers_that_start_together_runs_the_round() {
 }
 
 #[test]
-fn a_move_that_was_given_up_does_not_undo_the_next_one() {
+fn a_cancelled_move_of_a_barrier_does_not_undo_the_next_move() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let (gc, at) = (client.gc(), client.current_timestamp().await?);
@@ -582,7 +582,7 @@ fn a_transaction_at_the_safe_point_can_read_but_not_commit() {
 }
 
 #[test]
-fn a_barrier_that_is_left_has_its_whole_time_to_live() {
+fn after_leave_a_barrier_lasts_for_its_whole_ttl() {
     for version in ["8.5.7", "master"] {
         // Just before its first renewal, and before its second.
         for held in [19 * MINUTE, 39 * MINUTE] {
@@ -604,7 +604,7 @@ fn a_barrier_that_is_left_has_its_whole_time_to_live() {
 }
 
 #[test]
-fn a_barrier_that_is_left_does_not_change_that_of_its_successor() {
+fn leave_does_not_change_a_newer_barrier_of_the_same_name() {
     for version in ["8.5.7", "master"] {
         calm(&[]).server_version(version).run(async |sim| {
             let (first, second) = (sim.client().await?, sim.client().await?);
@@ -629,7 +629,7 @@ fn a_barrier_that_is_left_does_not_change_that_of_its_successor() {
 }
 
 #[test]
-fn a_barrier_that_is_left_retries_no_renewal_and_does_not_delay_closing() {
+fn after_leave_a_barrier_retries_no_renewal_and_does_not_delay_closing() {
     calm(&[]).run(async |sim| {
         let requests = Requests::record(&sim);
         let client = sim.client().await?;

@@ -53,7 +53,7 @@ fn snapshots_below_the_safe_point_cannot_read() {
 }
 
 #[test]
-fn old_snapshots_are_read_while_pd_is_away() {
+fn old_snapshots_are_read_while_pd_has_no_leader() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let snapshot = client.snapshot().await?;
@@ -75,7 +75,7 @@ fn old_snapshots_are_read_while_pd_is_away() {
 }
 
 #[test]
-fn only_a_young_snapshot_is_read_without_any_safe_point() {
+fn if_no_safe_point_can_be_loaded_only_snapshots_under_a_minute_old_are_read() {
     for (seconds, hangs) in [(2, false), (59, true), (61, false), (61, true)] {
         calm(&[]).run(async move |sim| {
             let client = sim.client().await?.with_timeout(Duration::from_secs(5));
@@ -101,7 +101,7 @@ fn only_a_young_snapshot_is_read_without_any_safe_point() {
 }
 
 #[test]
-fn a_young_snapshot_is_checked_again_after_an_outage_of_pd() {
+fn a_recent_snapshot_is_checked_again_after_an_outage_of_pd() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let before = client.snapshot().await?;
@@ -153,7 +153,7 @@ fn the_first_load_of_the_safe_point_waits_for_an_election_of_pd() {
 
 /// PD reports a failure of etcd in the same way as a lasting refusal.
 #[test]
-fn a_safe_point_that_pd_refuses_is_asked_for_again_only_briefly() {
+fn a_refused_load_of_the_safe_point_is_retried_only_briefly() {
     for refusals in [3, u32::MAX] {
         calm(&[]).run(async |sim| {
             let txn = writing(&sim.client().await?, &["k"]).await?;

@@ -88,7 +88,7 @@ fn a_heartbeat_finds_that_the_primary_lock_is_gone() {
 }
 
 #[test]
-fn transact_starts_again_after_the_early_error() {
+fn transact_retries_after_fail_on_expired_locks_fails_a_write() {
     calm(&[]).run(async |sim| {
         let (client, attempts) = (short_lived(&sim).await?, AtomicU32::new(0));
         let body = async |txn: Transaction| {
@@ -257,7 +257,7 @@ fn heartbeats_keep_a_slow_commit_alive_on_a_slow_network() {
 }
 
 #[test]
-fn heartbeats_resume_when_the_lock_is_gone() {
+fn heartbeats_of_a_waiting_commit_resume_when_the_blocking_lock_is_released() {
     calm(&["m"]).run(async |sim| {
         let client = client_with(&sim, |_| {}).await?;
         let (holder, waiter) = holder_and_waiter(&client, two_phase()).await?;

@@ -60,7 +60,7 @@ fn a_pending_stream_does_not_keep_the_deadline_of_transact() {
 }
 
 #[test]
-fn a_timeout_names_the_lock_that_the_request_of_a_dropped_call_has_met() {
+fn a_timeout_names_the_lock_that_blocked_the_request_of_a_dropped_call() {
     for gap in [Duration::ZERO, WAY] {
         calm(&[]).run(async move |sim| {
             let client = with_old(&sim, &["a"]).await?.with_timeout(SECOND);

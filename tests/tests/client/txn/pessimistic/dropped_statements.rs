@@ -13,7 +13,7 @@ use crate::{WAY, calm, client_with, fail_once, lock_on};
 const MS: Duration = Duration::from_millis(1);
 
 #[test]
-fn the_next_statement_learns_of_a_conflict_that_a_dropped_one_has_met() {
+fn a_conflict_of_a_dropped_statement_is_reported_by_the_next_statement() {
     for call in ["get_for_update", "delete", "two keys"] {
         calm(&[]).run(async move |sim| {
             let (client, other) = (client_with(&sim, |_| {}).await?, sim.client().await?);
@@ -146,7 +146,7 @@ fn a_timeout_behind_a_dropped_lock_call_names_that_call() {
 }
 
 #[test]
-fn the_commit_of_a_closed_client_does_not_blame_a_dropped_statement() {
+fn a_commit_after_closing_fails_as_closed_despite_a_dropped_statement() {
     calm(&[]).run(async |sim| {
         let driver = sim.driver();
         let txn = sim.client_on(&driver).await?.begin_pessimistic().await?;

@@ -654,7 +654,7 @@ fn a_commit_fails_if_a_lock_taken_despite_a_conflict_was_replaced() {
 }
 
 #[test]
-fn a_conflict_of_a_key_that_was_locked_for_good_is_reported() {
+fn a_statement_reports_a_conflict_on_a_key_that_get_for_update_has_locked() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let txn = client.begin_pessimistic().await?;
@@ -729,7 +729,7 @@ fn written_keys_stay_locked_when_a_statement_is_cancelled() {
 }
 
 #[test]
-fn a_statement_that_is_not_over_prevents_the_commit() {
+fn an_unfinished_statement_prevents_the_commit() {
     calm(&[]).run(async |sim| {
         let refused = |error: Error| matches!(error, Error::InvalidArgument { .. });
         let client = sim.client().await?;
@@ -768,7 +768,7 @@ fn a_statement_that_is_not_over_prevents_the_commit() {
 }
 
 #[test]
-fn a_statement_may_begin_as_soon_as_the_one_before_is_dropped() {
+fn a_statement_may_begin_as_soon_as_the_previous_statement_is_dropped() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let txn = client.begin_pessimistic().await?;
@@ -806,7 +806,7 @@ fn a_shared_lock_of_a_statement_reports_newer_commits() {
 }
 
 #[test]
-fn a_key_of_the_attempt_before_is_shared_by_keeping_its_exclusive_lock() {
+fn a_shared_lock_does_not_wait_for_the_exclusive_lock_of_the_previous_attempt() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let txn = client.begin_pessimistic().await?;
@@ -824,7 +824,7 @@ fn a_key_of_the_attempt_before_is_shared_by_keeping_its_exclusive_lock() {
 }
 
 #[test]
-fn a_lock_that_may_have_expired_is_asked_for_again() {
+fn a_lock_that_may_have_expired_is_requested_again() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let txn = client.begin_pessimistic().await?;
@@ -847,7 +847,7 @@ fn a_lock_that_may_have_expired_is_asked_for_again() {
 }
 
 #[test]
-fn an_attempt_does_not_lock_for_older_reads() {
+fn a_retried_statement_refuses_an_older_for_update_ts() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let txn = client.begin_pessimistic().await?;
@@ -870,7 +870,7 @@ fn an_attempt_does_not_lock_for_older_reads() {
 
 /// The locks of the attempt before count.
 #[test]
-fn a_deadlock_with_the_attempt_before_is_found() {
+fn a_deadlock_through_a_lock_of_the_previous_attempt_is_detected() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let other = client.begin_pessimistic().await?;
@@ -890,7 +890,7 @@ fn a_deadlock_with_the_attempt_before_is_found() {
 }
 
 #[test]
-fn a_statement_knows_the_keys_of_its_current_attempt() {
+fn has_locked_is_true_only_for_keys_of_the_current_attempt() {
     calm(&[]).run(async |sim| {
         let txn = sim.client().await?.begin_pessimistic().await?;
         txn.lock_keys(["before"]).await?;

@@ -97,7 +97,7 @@ fn joined_calls_stay_within_the_limit_of_a_store() {
 }
 
 #[test]
-fn a_statement_learns_of_commits_that_an_earlier_call_did_not_see_as_conflicts() {
+fn a_statement_reports_commits_that_an_earlier_call_did_not_see_as_conflicts() {
     calm(&[]).run(async |sim| {
         let (client, other) = (sim.client().await?, sim.client().await?);
         let txn = client.begin_pessimistic().await?;

@@ -25,7 +25,7 @@ async fn timed_out(sim: &Sim, delay: Duration) -> Result<Transaction> {
 }
 
 #[test]
-fn the_lock_is_removed_however_the_transaction_goes_on() {
+fn a_late_lock_is_removed_whether_the_transaction_ends_or_stays_open() {
     for delay in [150, 2_000, 15_000].map(Duration::from_millis) {
         for next in [
             "stays open",
@@ -122,7 +122,7 @@ fn each_late_response_rolls_back_only_its_own_keys() {
 }
 
 #[test]
-fn a_client_keeps_only_so_many_late_requests_open() {
+fn a_client_keeps_at_most_256_late_requests_open() {
     calm(&[]).run(async |sim| {
         let client = client_with(&sim, |_| {}).await?.with_timeout(TIMEOUT);
         client.snapshot().await?.get("k").await?;

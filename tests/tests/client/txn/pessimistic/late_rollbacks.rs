@@ -27,7 +27,7 @@ async fn assert_stays_locked(sim: &Sim, txn: Transaction) -> Result<()> {
 }
 
 #[test]
-fn a_later_statement_keeps_its_lock_and_learns_of_conflicts() {
+fn a_later_statement_keeps_its_lock_and_reports_conflicts() {
     for has_conflict in [false, true] {
         calm(&[]).run(async move |sim| {
             let txn = with_late_rollback(&sim).await?;
@@ -45,7 +45,7 @@ fn a_later_statement_keeps_its_lock_and_learns_of_conflicts() {
 }
 
 #[test]
-fn a_lock_at_an_explicit_timestamp_stays() {
+fn a_lock_at_an_explicit_timestamp_survives_a_late_rollback() {
     calm(&[]).run(async |sim| {
         let txn = with_late_rollback(&sim).await?;
         txn.lock_keys(["k"])
@@ -73,7 +73,7 @@ fn a_lock_at_an_explicit_timestamp_still_conflicts() {
 }
 
 #[test]
-fn a_rollback_without_pd_has_a_bound() {
+fn a_late_rollback_sent_while_pd_is_down_frees_no_later_lock() {
     calm(&[])
         .configure(|config| config.pd_members = 1)
         .run(async |sim| {

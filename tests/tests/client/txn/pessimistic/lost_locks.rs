@@ -98,7 +98,7 @@ fn transact_does_not_return_an_error_of_the_closure_that_it_could_not_check() {
 }
 
 #[test]
-fn after_roll_back_open_a_transaction_commits_only_if_nobody_has_written_its_keys() {
+fn after_roll_back_open_a_transaction_commits_only_if_its_keys_are_unchanged() {
     for is_written in [false, true] {
         calm(&[]).run(async move |sim| {
             let (client, other) = (client_with(&sim, |_| {}).await?, sim.client().await?);
@@ -117,7 +117,7 @@ fn after_roll_back_open_a_transaction_commits_only_if_nobody_has_written_its_key
 }
 
 #[test]
-fn the_check_does_not_delay_the_error_of_an_outage() {
+fn the_check_for_lost_locks_does_not_delay_the_error_of_an_outage() {
     calm(&[]).run(async |sim| {
         let client = client_with(&sim, |_| {}).await?;
         let failed_at = std::sync::OnceLock::new();

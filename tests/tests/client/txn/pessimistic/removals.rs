@@ -61,7 +61,7 @@ fn a_checked_rollback_fails_until_the_locks_are_gone() {
 }
 
 #[test]
-fn a_checked_rollback_follows_only_a_commit_that_has_failed() {
+fn a_checked_rollback_after_a_commit_succeeds_only_if_the_commit_definitely_failed() {
     for outcome in ["committed", "conflict", "undetermined"] {
         calm(&["b"]).run(async move |sim| {
             let txn = with_old(&sim, &[]).await?.begin_with(two_phase()).await?;
@@ -87,7 +87,7 @@ fn a_checked_rollback_follows_only_a_commit_that_has_failed() {
 }
 
 #[test]
-fn a_repeated_release_spares_a_key_that_was_locked_again() {
+fn a_repeated_release_skips_a_key_that_was_locked_again() {
     calm(&["c"]).run(async |sim| {
         let client = with_old(&sim, &[]).await?;
         let (holder, txn) = (
@@ -145,7 +145,7 @@ fn a_removal_that_hangs_delays_a_rollback_but_not_its_other_keys() {
 }
 
 #[test]
-fn work_that_keeps_the_driver_ends_without_progress() {
+fn a_cleanup_with_keep_driver_releases_the_driver_at_the_progress_limit() {
     for keeps in [false, true] {
         calm(&[]).run(async move |sim| {
             let client = with_old(&sim, &[]).await?;

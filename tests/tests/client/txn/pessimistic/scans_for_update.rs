@@ -20,7 +20,7 @@ fn names(rows: &[KvPair]) -> Vec<String> {
 }
 
 #[test]
-fn each_worker_takes_a_job_that_nobody_works_on() {
+fn skip_locked_returns_only_rows_that_no_other_transaction_has_locked() {
     calm(&["job/3"]).run(async |sim| {
         let client = sim.client().await?;
         add_jobs(&client).await?;
@@ -112,7 +112,7 @@ fn an_optimistic_transaction_fails_if_a_row_has_changed() {
 }
 
 #[test]
-fn rows_show_what_was_written_since_they_were_locked() {
+fn a_scan_returns_own_writes_made_after_it_locked_the_rows() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         for skips in [true, false] {
@@ -154,7 +154,7 @@ fn a_late_rollback_does_not_free_the_rows_that_were_returned() {
 }
 
 #[test]
-fn a_late_rollback_takes_no_lock_from_a_scan_in_a_statement() {
+fn a_late_rollback_does_not_remove_the_locks_of_a_scan_in_a_statement() {
     calm(&[]).run(async |sim| {
         let client = client_with(&sim, |_| {}).await?;
         add_jobs(&client).await?;
@@ -195,7 +195,7 @@ fn concurrent_locks_after_a_repeated_rollback_do_not_back_off() {
 }
 
 #[test]
-fn lists_of_locks_get_rare_behind_rows_that_are_being_committed() {
+fn skip_locked_sends_few_lock_scans_for_many_prewritten_rows() {
     calm(&[]).run(async |sim| {
         let seen = Requests::record(&sim);
         let job = |number| format!("job/{number:03}");

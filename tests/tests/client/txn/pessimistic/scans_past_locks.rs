@@ -58,7 +58,7 @@ fn the_lock_timeout_limits_the_wait_for_a_commit() {
 }
 
 #[test]
-fn the_rows_of_open_loads_are_passed_without_a_request_for_each() {
+fn the_rows_of_open_pipelined_transactions_are_skipped_without_a_request_for_each() {
     for skip_locked in [false, true] {
         calm(&[]).run(async move |sim| {
             let client = client_with(&sim, |_| {}).await?;

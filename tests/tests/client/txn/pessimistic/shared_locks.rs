@@ -333,7 +333,7 @@ fn shared_lock_committer_incompatibilities() {
 }
 
 #[test]
-fn what_a_shared_lock_cannot_do_is_refused() {
+fn unsupported_uses_of_a_shared_lock_are_refused() {
     calm(&["m"]).run(async |sim| {
         let client = sim.client().await?;
         let is_refused = |error: Error| matches!(error, Error::InvalidArgument { .. });
@@ -369,7 +369,7 @@ fn what_a_shared_lock_cannot_do_is_refused() {
 
 /// TiKV returns no value to a transaction that shares the lock already.
 #[test]
-fn a_shared_lock_returns_the_value_although_an_answer_was_lost() {
+fn a_shared_lock_returns_the_value_although_a_response_was_lost() {
     calm(&["m"]).run(async |sim| {
         let client = sim.client().await?;
         client
@@ -427,7 +427,7 @@ fn the_locks_of_an_ended_transaction_are_resolved_although_others_share_its_prim
 
 /// A page of locks ends in the middle of those that share one.
 #[test]
-fn all_that_share_a_lock_are_found() {
+fn a_lock_scan_finds_all_holders_of_a_shared_lock_across_pages() {
     const BEFORE: usize = 1_020;
     calm(&["m"]).run(async |sim| {
         let client = sim.client().await?;

@@ -135,7 +135,7 @@ fn an_insert_fails_at_once_if_the_key_exists() {
 }
 
 #[test]
-fn locks_are_removed_however_a_transaction_ends() {
+fn locks_are_removed_after_a_commit_a_rollback_or_a_drop() {
     calm(&["m"]).run(async |sim| {
         let client = sim.client().await?;
         let locked = async || {
@@ -236,7 +236,7 @@ fn a_transaction_whose_locks_were_lost_begins_again() {
 }
 
 #[test]
-fn the_loser_of_a_deadlock_begins_again() {
+fn transact_retries_the_victim_of_a_deadlock() {
     calm(&["m"]).run(async |sim| {
         let client = sim.client().await?;
         let tasks: Vec<_> = [["a", "z"], ["z", "a"]]
@@ -294,7 +294,7 @@ fn a_dropped_lock_call_leaves_no_lock_after_the_transaction() {
 }
 
 #[test]
-fn an_update_waits_for_the_one_before() {
+fn concurrent_increments_with_get_for_update_are_not_lost() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let tasks: Vec<_> = (0..20)
@@ -368,7 +368,7 @@ fn a_conflict_with_an_old_timestamp_is_not_repeated() {
 
 /// What the commit demands of each lock is what the lock has.
 #[test]
-fn later_timestamps_do_not_make_a_commit_fail() {
+fn a_commit_succeeds_although_for_update_ts_rose_after_a_lock_request() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let txn = client.begin_pessimistic().await?;
@@ -419,7 +419,7 @@ fn a_commit_over_a_version_ahead_of_pd_is_seen_by_the_next_transaction() {
 }
 
 #[test]
-fn of_two_insertions_of_a_key_at_the_same_time_one_fails() {
+fn the_second_of_two_concurrent_inserts_of_a_key_fails() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let txn = client.begin_pessimistic().await?;
@@ -526,7 +526,7 @@ fn a_late_forced_lock_does_not_hide_a_newer_commit() {
 }
 
 #[test]
-fn a_statement_learns_of_a_conflict_on_a_row_that_a_scan_has_locked() {
+fn a_statement_reports_a_conflict_on_a_row_that_a_scan_has_locked() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let txn = client.begin_pessimistic().await?;

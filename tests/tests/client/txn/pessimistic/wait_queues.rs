@@ -220,7 +220,7 @@ async fn play(stage: &Stage) {
 }
 
 #[test]
-fn in_process() {
+fn lock_waits_end_correctly_with_the_in_process_driver() {
     let cluster = Cluster::builder().stores(1).start();
     let driver = cluster.driver();
     pollster::block_on(play(&Stage { cluster, driver }));
@@ -253,7 +253,7 @@ fn simulate(seed: u64, framed: bool) -> Report {
 }
 
 #[test]
-fn simulated() {
+fn lock_waits_end_correctly_and_deterministically_in_the_simulator() {
     for seed in 0..20 {
         for framed in [false, true] {
             assert_eq!(simulate(seed, framed), simulate(seed, framed));
@@ -301,7 +301,7 @@ fn scrambled(seed: u64) -> Report {
 }
 
 #[test]
-fn no_fault_keeps_a_request_waiting() {
+fn every_lock_wait_ends_under_random_faults() {
     let mut coverage = Coverage::default();
     for seed in 0..60 {
         let report = scrambled(seed);
@@ -315,7 +315,7 @@ fn no_fault_keeps_a_request_waiting() {
 
 /// All requests go over one stream.
 #[tokio::test]
-async fn served() {
+async fn lock_waits_end_correctly_over_one_grpc_stream() {
     let cluster = Cluster::builder().stores(1).start();
     cluster.serve().await.unwrap();
     let mut config = Config::default();

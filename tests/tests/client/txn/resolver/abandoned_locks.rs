@@ -785,7 +785,7 @@ fn locks_that_have_just_expired_cost_one_timestamp() {
 }
 
 #[test]
-fn a_batch_does_not_pause_for_locks_that_another_batch_has_resolved() {
+fn a_batch_does_not_back_off_for_locks_that_another_batch_has_resolved() {
     calm(&["m"]).run(async |sim| {
         let (client, stats) = (sim.client().await?, Stats::new());
         let start_ts = client.current_timestamp().await?;

@@ -545,7 +545,7 @@ fn lock_statistics_include_backoffs_and_resolved_locks() {
 }
 
 #[test]
-fn a_lost_lock_settles_a_prewrite_without_an_answer() {
+fn a_lost_lock_after_an_undetermined_prewrite_is_a_definite_failure() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let txn = client.begin_pessimistic().await?;

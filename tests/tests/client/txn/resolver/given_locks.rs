@@ -63,7 +63,7 @@ fn record_flags(sim: &Sim) -> impl Fn() -> Vec<(&'static str, bool)> + use<> {
 }
 
 #[test]
-fn a_writer_learns_when_the_first_live_lock_expires() {
+fn resolve_for_write_returns_the_time_until_the_first_live_lock_expires() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let first = Lock::from(abandon(&client, ["a", "b", "c"], false).await?);
@@ -147,7 +147,7 @@ fn the_flag_of_a_file_based_transaction_reaches_the_store() {
 }
 
 #[test]
-fn the_threshold_decides_whether_locks_that_were_not_met_are_removed() {
+fn the_lite_threshold_decides_whether_other_locks_of_the_transaction_are_removed() {
     for (threshold, is_removed) in [(4, false), (3, true)] {
         calm(&[]).run(async move |sim| {
             let client = client_with(&sim, |it| it.txn.resolve_lock_lite_threshold = threshold);

@@ -52,7 +52,7 @@ fn locks_are_found_by_range_and_age() {
 
 /// A store that learns of a timestamp that PD has not granted stops its process.
 #[test]
-fn no_store_learns_of_a_version_in_the_future() {
+fn a_request_with_a_future_timestamp_is_refused_before_it_is_sent() {
     calm(&[]).run(async |sim| {
         let seen = Requests::record(&sim);
         let client = sim.client().await?;
@@ -168,7 +168,7 @@ fn an_open_transaction_is_rolled_back_only_on_request() {
 }
 
 #[test]
-fn it_is_known_who_waits_for_whom() {
+fn resolving_lists_each_waiter_with_its_lock_holder() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let holder = client.begin_pessimistic().await?;
@@ -278,7 +278,7 @@ fn status_checks_do_not_count_towards_the_limit_of_a_store() {
 }
 
 #[test]
-fn locks_have_a_type_and_key_errors_convert() {
+fn scanned_locks_have_their_type_and_key_errors_convert_to_error_variants() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let txn = client.begin_with(TransactionOptions::pipelined()).await?;

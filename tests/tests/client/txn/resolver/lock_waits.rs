@@ -12,7 +12,7 @@ use crate::{
 };
 
 #[test]
-fn a_writer_goes_on_as_soon_as_a_left_lock_has_expired() {
+fn a_writer_commits_as_soon_as_an_abandoned_lock_has_expired() {
     calm(&["b"]).run(async |sim| {
         let driver = sim.driver();
         let (gone, client) = (sim.client_on(&driver).await?, sim.client().await?);
@@ -38,7 +38,7 @@ fn a_writer_goes_on_as_soon_as_a_left_lock_has_expired() {
 /// The only key of a transaction with async commit. A client that knows how the transaction has ended must
 /// still remove the lock, also after a failed attempt.
 #[test]
-fn the_lock_of_a_transaction_known_to_be_over_is_removed() {
+fn a_lock_is_removed_although_the_outcome_of_its_transaction_is_cached() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         let start_ts = client.current_timestamp().await?;
@@ -82,7 +82,7 @@ fn the_lock_of_a_transaction_known_to_be_over_is_removed() {
 }
 
 #[test]
-fn a_writer_goes_on_soon_after_a_live_transaction_has_ended() {
+fn a_writer_commits_soon_after_a_live_transaction_has_ended() {
     calm(&["b"]).run(async |sim| {
         let (first, second) = (sim.client().await?, sim.client().await?);
         let txn = writing(&first, &["a", "b"]).await?;
@@ -107,7 +107,7 @@ fn a_writer_goes_on_soon_after_a_live_transaction_has_ended() {
 }
 
 #[test]
-fn readers_of_a_left_lock_share_its_removal() {
+fn readers_of_an_abandoned_lock_share_its_removal() {
     calm(&["b"]).run(async |sim| {
         let seen = Requests::record(&sim);
         let driver = sim.driver();
@@ -221,7 +221,7 @@ fn a_lock_that_was_rolled_back_is_not_waited_for() {
 
 /// A transaction may have left a lock that names an old primary. Its other locks are still held.
 #[test]
-fn a_lost_primary_says_nothing_of_locks_with_another_one() {
+fn a_missing_primary_does_not_roll_back_locks_with_another_primary() {
     calm(&["m"]).run(async |sim| {
         let client = sim.client().await?;
         let start_ts = client.current_timestamp().await?.as_u64();

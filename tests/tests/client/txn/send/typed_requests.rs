@@ -63,7 +63,7 @@ async fn read(client: &TransactionClient, ranges: &[KeyRange]) -> Result<Vec<Str
 }
 
 #[test]
-fn a_request_over_ranges_goes_to_each_region() {
+fn a_request_over_ranges_is_sent_to_each_region() {
     with_keys(&["c", "f"]).run(async |sim| {
         let client = sim.client().await?;
         writing(&client, &KEYS).await?.commit().await?;
@@ -124,7 +124,7 @@ fn a_coprocessor_request_gets_past_locks() {
 }
 
 #[test]
-fn one_request_goes_to_a_key_a_region_or_a_store() {
+fn a_request_is_routed_by_key_by_region_or_by_store() {
     with_keys(&["c"]).run(async |sim| {
         let client = sim.client().await?;
         writing(&client, &["a"]).await?.commit().await?;
@@ -164,7 +164,7 @@ fn one_request_goes_to_a_key_a_region_or_a_store() {
 }
 
 #[test]
-fn what_can_not_be_sent_is_refused() {
+fn a_request_with_an_invalid_destination_or_option_is_refused() {
     calm(&[]).run(async |sim| {
         let seen = Requests::record(&sim);
         let client = sim.client().await?;
@@ -208,7 +208,7 @@ fn what_can_not_be_sent_is_refused() {
 
 /// A request for one bucket fails once TiKV has others; the error brings them.
 #[test]
-fn a_request_for_old_buckets_brings_the_new_ones() {
+fn a_request_with_an_outdated_bucket_version_updates_the_cached_buckets() {
     with_keys(&[]).run(async |sim| {
         let client = sim.client().await?;
         cut_into_buckets(&sim, &["c"]);
@@ -265,7 +265,7 @@ fn a_coprocessor_request_reads_no_version_that_is_incomplete() {
 }
 
 #[test]
-fn a_coprocessor_request_goes_to_the_chosen_replica() {
+fn a_coprocessor_request_is_sent_to_the_chosen_replica() {
     with_keys(&[]).run(async |sim| {
         for store in 1..=3 {
             sim.with_cluster(|cluster, _| cluster.label_store(store, "zone", &store.to_string()));
@@ -490,7 +490,7 @@ fn a_batch_coprocessor_request_does_not_reach_tikv() {
 }
 
 #[test]
-fn bounds_in_a_message_are_not_widened() {
+fn a_range_wider_than_the_bounds_of_the_message_is_refused() {
     calm(&[]).run(async |sim| {
         let raw = sim.raw_client().await?;
         raw.batch_put([("log/1", "old"), ("user/7", "ann")]).await?;
@@ -514,7 +514,7 @@ fn bounds_in_a_message_are_not_widened() {
 }
 
 #[test]
-fn a_request_on_which_tikv_stops_is_not_sent() {
+fn a_request_that_would_crash_tikv_is_not_sent() {
     calm(&[]).run(async |sim| {
         let requests = Requests::record(&sim);
         let client = sim.client().await?;

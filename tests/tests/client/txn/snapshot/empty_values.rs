@@ -109,7 +109,7 @@ fn a_pipelined_transaction_reads_empty_values_and_refuses_to_write_them() {
 }
 
 #[test]
-fn a_write_filter_tells_an_empty_value_from_a_deletion() {
+fn a_write_filter_distinguishes_an_empty_value_from_a_deletion() {
     calm(&[]).run(async |sim| {
         sim.cluster().put("kept", "1");
         let options = TransactionOptions::optimistic().write_filter(|_, value, _| value.is_some());

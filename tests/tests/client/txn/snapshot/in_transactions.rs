@@ -85,7 +85,7 @@ fn has_no_read_options(context: &Context) -> bool {
 }
 
 #[test]
-fn plain_reads_have_the_options_and_see_own_writes() {
+fn non_locking_reads_use_the_read_options_and_see_own_writes() {
     for options in [
         TransactionOptions::optimistic(),
         TransactionOptions::pessimistic(),
@@ -359,7 +359,7 @@ fn moving_the_timestamp_drops_cached_values_and_keeps_earlier_views() {
 
 /// (client-go: TestResetSnapshotTS)
 #[test]
-fn a_lock_that_was_bypassed_counts_again_at_a_later_timestamp() {
+fn a_lock_that_was_bypassed_is_checked_again_at_a_later_timestamp() {
     calm(&["m"]).run(async |sim| {
         let client = sim.client().await?;
         sim.cluster().put("a", "0");
@@ -439,7 +439,7 @@ fn unsafe_read_timestamps_are_refused() {
 }
 
 #[test]
-fn a_lock_refuses_the_timestamp_of_a_read_that_may_have_missed_a_commit() {
+fn the_timestamp_of_a_stale_or_read_committed_read_is_refused_as_for_update_ts() {
     for is_stale in [false, true] {
         calm(&["m"]).run(async move |sim| {
             let client = sim.client().await?;

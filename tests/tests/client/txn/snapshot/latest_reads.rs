@@ -5,7 +5,7 @@ use tikv_core::{Key, KeyRange, Timestamp};
 use crate::{calm, keep_busy, lock_on, two_phase, until_locked};
 
 #[test]
-fn a_lock_that_was_passed_matters_once_its_transaction_has_committed() {
+fn a_bypassed_write_is_read_once_its_transaction_has_committed() {
     calm(&["b"]).run(async |sim| {
         let (writer, reader) = (sim.client().await?, sim.client().await?);
         let latest = reader.snapshot_at(Timestamp::MAX);
@@ -28,7 +28,7 @@ fn a_lock_that_was_passed_matters_once_its_transaction_has_committed() {
 
 /// What is locked by a transaction that is under way says nothing of the locks on other keys.
 #[test]
-fn of_many_keys_each_is_read_as_it_was_committed_last() {
+fn a_read_of_several_locked_keys_returns_the_last_commit_of_each() {
     calm(&["b"]).run(async |sim| {
         let (writer, reader) = (sim.client().await?, sim.client().await?);
         keep_busy(&sim, "b", "Commit", u32::MAX);

@@ -11,7 +11,7 @@ use crate::{Requests, calm, client_with};
 const SCANS: &[&str] = &["Scan", "ScanLock", "BatchScanRegions"];
 
 #[test]
-fn a_stale_read_of_its_snapshot_does_not_change_what_a_transaction_reads() {
+fn a_stale_read_of_its_snapshot_does_not_change_the_reads_of_a_transaction() {
     // The seed chooses the replica.
     for seed in 1..=12 {
         let run = Simulation::seed(seed).start_without_faults();

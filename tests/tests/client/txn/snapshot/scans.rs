@@ -89,7 +89,7 @@ fn scan_multiple_regions() {
 }
 
 #[test]
-fn a_scan_goes_on_from_what_remains_after_any_row() {
+fn a_scan_resumes_from_its_remaining_range_after_any_row() {
     calm(&["d", "k", "s"]).run(async |sim| {
         let snapshot = alphabet(&sim).await?.snapshot().await?;
         for (pages, reverse) in [(0, false), (2, false), (0, true), (2, true)] {
@@ -149,7 +149,7 @@ fn the_next_page_is_fetched_while_a_page_is_used() {
 }
 
 #[test]
-fn a_prefetch_ends_while_the_application_works() {
+fn a_prefetch_frees_its_slot_while_the_scan_is_not_polled() {
     calm(&[]).run(async |sim| {
         alphabet(&sim).await?;
         let limit = 1.try_into().ok();

@@ -257,7 +257,7 @@ fn non_future_stale_tso() {
 
 /// A jump puts PD's timestamps ahead of its clock. They stand still until it has caught up.
 #[test]
-fn stale_snapshots_are_not_ahead_of_timestamps_that_stand_still() {
+fn a_stale_snapshot_is_readable_while_timestamps_are_ahead_of_pds_clock() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
         sim.with_cluster(|cluster, now_ms| cluster.pd_mut().jump_tso(now_ms + 3_000));
