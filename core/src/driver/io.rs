@@ -53,6 +53,8 @@ pub struct Io<'d> {
     pub(super) expects_wait: AtomicBool,
     /// Whether metrics count the call as the shared or reverse form of its label.
     is_variant: AtomicBool,
+    /// Whether the call fetches a page of a scan, which the application may stop polling.
+    is_scan: AtomicBool,
     span: Option<SpanRef>,
     /// The trace events that were wanted when the call began.
     traced: TraceCategories,
@@ -112,6 +114,7 @@ impl<'d> Io<'d> {
             is_internal: AtomicBool::new(false),
             expects_wait: AtomicBool::new(false),
             is_variant: AtomicBool::new(false),
+            is_scan: AtomicBool::new(false),
             span: None,
             traced: TraceCategories::NONE,
         };
@@ -339,6 +342,15 @@ impl<'d> Io<'d> {
     /// Counts the call as a shared lock or a reverse scan if `is_variant`.
     pub(crate) fn set_variant(&self, is_variant: bool) {
         self.is_variant.store(is_variant, Ordering::Relaxed);
+    }
+
+    /// Marks the call as a scan, whose reads do not count against `requests.max_queued_bytes`.
+    pub(crate) fn mark_scan(&self) {
+        self.is_scan.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_scan(&self) -> bool {
+        self.is_scan.load(Ordering::Relaxed)
     }
 
     /// Leaves the call out of the metrics, as a step of another one.

@@ -261,7 +261,7 @@ impl<'a> Attempts<'a> {
         // A resend has the permit of its first attempt.
         let is_resend = self.kept_open > 0;
         // A scan that is not polled keeps its requests, whose permits would block other reads.
-        is_read && !is_resend && !matches!(self.io.label, "scan" | "raw_scan")
+        is_read && !is_resend && !self.io.is_scan()
     }
 
     fn is_leader_suspected(&self) -> bool {

@@ -85,6 +85,7 @@ impl Fetcher {
         let result = boxed(counted!(driver, label, |io| {
             call_options.apply_to(io);
             io.set_variant(cursor.reverse);
+            io.mark_scan();
             let mut call = Call::new(io, &call_options, budget::READ_MS).with_deadline(deadline);
             let dropped = OnDrop(|| {
                 if !shared_waiter.has_waited.load(Relaxed) {
@@ -209,6 +210,7 @@ impl Fetcher {
         let mut cursor = keys.clone();
         let result = boxed(Runtime::new(driver.clone()).spawn_scoped(async move {
             let io = Io::unmeasured(&driver, "scan");
+            io.mark_scan();
             let mut call = Call::new(&io, &options, budget::READ_MS).with_deadline(deadline);
             let page = source.read(&mut call, &mut cursor, limit).await?;
             arrival.get_or_init(|| io.now());
