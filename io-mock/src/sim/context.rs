@@ -464,9 +464,10 @@ impl Sim {
     }
 
     /// Writes a line to the event log. In [`simulate`](crate::simulate), the report of a failure
-    /// shows it between the calls.
+    /// shows it between the calls. There, `text` is called only when a seed that has failed is
+    /// repeated.
     pub fn log(&self, text: impl FnOnce() -> String) {
-        if self.shared.lock().call_log.is_none() {
+        if !self.shared.lock().logs_notes {
             return self.shared.lock().log(text);
         }
         // Without the lock, since it may use the simulation.

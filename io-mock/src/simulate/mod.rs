@@ -195,7 +195,8 @@ impl Simulation {
                 File::create(&path).unwrap_or_else(|error| panic!("TIKV_SIM_HTML={path}: {error}"))
             });
             // Prints the panic of the run as well, with its source location.
-            self.run_once(seed, &limits, page, body).err()
+            self.run_once(seed, &limits, Detail::Notes { page }, body)
+                .err()
         });
         failure.map(|failure| failure.to_string())
     }
@@ -207,10 +208,10 @@ impl Simulation {
         let limits = self.limits(None);
         // Tests do not capture this `stderr`.
         Progress::report(&self.name, PROGRESS_INTERVAL, io::stderr(), |progress| {
-            let run = |seed, limits: &RunLimits| self.run_once(seed, limits, None, body);
-            let tracked = |seed| progress.track(seed, || run(seed, &limits));
+            let run = |seed, limits: &RunLimits, detail| self.run_once(seed, limits, detail, body);
+            let tracked = |seed| progress.track(seed, || run(seed, &limits, Detail::Calls));
             let (seed, failure) = first_failure(runs, tracked)?;
-            let again = |limits: &RunLimits| quietly(|| run(seed, limits).err());
+            let again = |limits: &RunLimits, detail| quietly(|| run(seed, limits, detail).err());
             Some(outside_of_runtimes(|| report(limits, failure, again)))
         })
     }
@@ -226,7 +227,7 @@ impl Simulation {
         &self,
         seed: u64,
         limits: &RunLimits,
-        page: Option<File>,
+        detail: Detail,
         body: Body<'_>,
     ) -> Result<(), Box<Failure>> {
         let events = limits.fault_events.clone();
@@ -235,7 +236,8 @@ impl Simulation {
             .keyspaces
             .iter()
             .fold(Simulation::seed(seed), SeededRun::keyspace);
-        if let Some(page) = page {
+        let logs_notes = matches!(detail, Detail::Notes { .. });
+        if let Detail::Notes { page: Some(page) } = detail {
             run = run.html_timeline(page);
         }
         let run = run
@@ -245,6 +247,7 @@ impl Simulation {
             .start_without_faults()
             .replay_command(format!("TIKV_SIM_SEED={repeat} cargo test {}", self.name));
         let result = run.try_execute(|runner, sim| {
+            sim.shared.lock().logs_notes = logs_notes;
             sim.shared.lock().faults.full_recovery = Some(self.keyspaces.clone());
             if let Err(violation) = runner.run(body(sim.clone()))? {
                 return Ok(Err(violation));
@@ -261,13 +264,20 @@ impl Simulation {
 fn report(
     limits: RunLimits,
     failure: Box<Failure>,
-    run: impl Fn(&RunLimits) -> Option<Box<Failure>>,
+    run: impl Fn(&RunLimits, Detail) -> Option<Box<Failure>>,
 ) -> String {
+    let repeat = |limits: &RunLimits, failure: &Failure, detail| {
+        run(limits, detail).filter(|again| {
+            again.report.digest == failure.report.digest && again.kind.rule() == failure.kind.rule()
+        })
+    };
     let repeats = |limits: &RunLimits, failure: &Failure| {
-        let is_same = |again: Box<Failure>| {
-            (again.report.digest, again.kind.rule()) == (failure.report.digest, failure.kind.rule())
-        };
-        (0..REPETITIONS).all(|_| run(limits).is_some_and(is_same))
+        (0..REPETITIONS).all(|_| repeat(limits, failure, Detail::Calls).is_some())
+    };
+    // A closure of `Sim::log` may change the run, which is then reported without its lines.
+    let with_notes = |limits: &RunLimits, failure: Box<Failure>| {
+        let again = repeat(limits, &failure, Detail::Notes { page: None });
+        again.unwrap_or(failure).to_string()
     };
     // Each further run would take as long in real time.
     if failure.kind == FailureKind::BusyTask {
@@ -277,13 +287,23 @@ fn report(
         let advice = if TOKIO_IS_UNSEEDED { SEED_TOKIO } else { "" };
         return format!("{failure}{NOT_REPEATABLE}{advice}");
     }
-    let at_same_line =
-        |limits: &RunLimits| run(limits).filter(|it| it.location == failure.location);
-    let smallest = shrink_fault_events(limits, failure.clone(), at_same_line);
-    match repeats(&smallest.limits, &smallest.failure) {
-        true => smallest.failure.to_string(),
-        false => failure.to_string(),
+    let at_same_line = |limits: &RunLimits| {
+        run(limits, Detail::Calls).filter(|it| it.location == failure.location)
+    };
+    let smallest = shrink_fault_events(limits.clone(), failure.clone(), at_same_line);
+    if repeats(&smallest.limits, &smallest.failure) {
+        with_notes(&smallest.limits, smallest.failure)
+    } else {
+        with_notes(&limits, failure)
     }
+}
+
+/// The content of a run's report.
+enum Detail {
+    /// The calls of the application.
+    Calls,
+    /// Also the lines of [`Sim::log`], and a timeline in `page`.
+    Notes { page: Option<File> },
 }
 
 /// Runs `act`, on a new thread if the caller is an async test, in which tokio can't block. Other

@@ -124,6 +124,8 @@ pub(crate) struct SimState {
     pub(crate) key_splits: KeySplits,
     /// `None` unless the run is one of `simulate`.
     pub(crate) call_log: Option<CallLog>,
+    /// Whether that log gets the lines of `Sim::log`.
+    pub(crate) logs_notes: bool,
     /// Raw writes in the order in which they were applied.
     pub(crate) raw_writes: Vec<(Key, RawWrite)>,
     /// See [`Shared::on_next_access`].
@@ -221,6 +223,7 @@ impl SimState {
             aims: Aims::new(config.seed, config.faults.faults(), &[]),
             key_splits: KeySplits::new(config.seed, 0),
             call_log: None,
+            logs_notes: false,
             raw_writes: Vec::new(),
             on_access: None,
             cluster,
