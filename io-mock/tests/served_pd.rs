@@ -162,9 +162,12 @@ async fn metadata_is_stored_and_watched() {
         header: header(),
         key: "a".into(),
         range_end: "b".into(),
+        start_revision: 2,
         ..Default::default()
     };
-    let mut events = client.watch(watch).await.unwrap().into_inner();
+    let mut watcher = client.clone();
+    let mut headers = Box::pin(watcher.watch(watch));
+    assert_no_headers(&mut headers).await;
     for (key, value) in [("z", "0"), ("a1", "1")] {
         let put = meta::PutRequest {
             header: header(),
@@ -174,6 +177,7 @@ async fn metadata_is_stored_and_watched() {
         };
         client.put(put).await.unwrap();
     }
+    let mut events = headers.await.unwrap().into_inner();
     let told = events.message().await.unwrap().unwrap();
     let kv = told.events[0].kv.as_ref().unwrap();
     assert_eq!((&kv.key[..], &kv.value[..]), (&b"a1"[..], &b"1"[..]));
@@ -229,12 +233,13 @@ async fn region_stream_batches_look_ups() {
 async fn the_global_configuration_is_watched() {
     let cluster = serve().await;
     let mut client = PdClient::new(connect(cluster.pd_address()).await);
-    let watch = pdpb::WatchGlobalConfigRequest::default();
-    let mut changes = client
-        .watch_global_config(watch)
-        .await
-        .unwrap()
-        .into_inner();
+    let watch = pdpb::WatchGlobalConfigRequest {
+        revision: 2,
+        ..Default::default()
+    };
+    let mut watcher = client.clone();
+    let mut headers = Box::pin(watcher.watch_global_config(watch));
+    assert_no_headers(&mut headers).await;
     let item = pdpb::GlobalConfigItem {
         name: "a".to_owned(),
         payload: "1".into(),
@@ -245,6 +250,7 @@ async fn the_global_configuration_is_watched() {
         ..Default::default()
     };
     client.store_global_config(store).await.unwrap();
+    let mut changes = headers.await.unwrap().into_inner();
     let told = changes.message().await.unwrap().unwrap();
     assert_eq!(&told.changes[0].payload[..], b"1");
     let load = pdpb::LoadGlobalConfigRequest {
@@ -417,4 +423,10 @@ async fn tso_microservice_allocates_timestamps() {
     assert_eq!(cluster.execute(verb(false)).await, Ok(AdminResponse::Done));
     let gone = client.find_group_by_keyspace_id(find).await.unwrap_err();
     assert_eq!(gone.code(), Code::Unimplemented);
+}
+
+/// Sends the request of a watch, whose headers PD sends only with its first change.
+async fn assert_no_headers(headers: impl Future) {
+    let wait = std::time::Duration::from_millis(50);
+    assert!(tokio::time::timeout(wait, headers).await.is_err());
 }

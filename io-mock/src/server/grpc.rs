@@ -147,15 +147,19 @@ where
 
     fn call(&mut self, request: Request<Streaming<Bytes>>) -> Self::Future {
         let answers = self.0.take().map(|answer| answer(request.into_inner()));
-        Box::pin(async move {
-            let mut answers = answers.ok_or_else(called_twice)?;
-            // Like TiKV and PD, send the headers with the first message. A client that waits for
-            // the headers before it sends a request hangs.
-            let first = answers.next().await.transpose()?;
-            let first = stream::iter(first.map(Ok));
-            Ok(Response::new(ResponseStream::new(first.chain(answers))))
-        })
+        Box::pin(after_first_message(answers.ok_or_else(called_twice)))
     }
+}
+
+/// Delays the response headers until the first message, as TiKV and PD do. So a client hangs if it
+/// waits for the headers before it sends a request, and a watch without changes gets nothing.
+async fn after_first_message(
+    messages: Result<ResponseStream, Status>,
+) -> Result<Response<ResponseStream>, Status> {
+    let mut messages = messages?.fuse();
+    let first = messages.next().await.transpose()?;
+    let first = stream::iter(first.map(Ok));
+    Ok(Response::new(ResponseStream::new(first.chain(messages))))
 }
 
 struct Many<F>(Option<F>);
@@ -166,12 +170,12 @@ where
 {
     type Response = Bytes;
     type ResponseStream = ResponseStream;
-    type Future = std::future::Ready<Result<Response<ResponseStream>, Status>>;
+    type Future = BoxFuture<'static, Result<Response<ResponseStream>, Status>>;
 
     fn call(&mut self, request: Request<Bytes>) -> Self::Future {
         let answer = self.0.take().ok_or_else(called_twice);
         let messages = answer.and_then(|answer| answer(request.into_inner()));
-        std::future::ready(messages.map(Response::new))
+        Box::pin(after_first_message(messages))
     }
 }
 
