@@ -4,7 +4,6 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::{Stream, StreamExt};
@@ -19,7 +18,7 @@ use tower_service::Service;
 use crate::config::Compression;
 use crate::grpc::connection::{Connection, MESSAGE_BYTES_MAX};
 use crate::grpc::raw_codec::{RawCodec, RawMessage};
-use crate::net::status;
+use crate::net::status::StreamEnd;
 
 /// Before each message: a byte that says whether it is compressed, and four for its length.
 const HEADER_BYTES: usize = 5;
@@ -40,15 +39,15 @@ impl Messages {
         path: &'static str,
         request: Request<impl Stream<Item: RawMessage> + Send + 'static>,
         compression: Compression,
-    ) -> Result<Self, Arc<str>> {
-        let failed = |error| status::end_reason(&Status::from_error(error));
+    ) -> Result<Self, StreamEnd> {
+        let failed = |error| StreamEnd::of(&Status::from_error(error));
         let response = connection.call(http_request(path, request, compression));
         Messages::of(response.await.map_err(failed)?)
     }
 
-    fn of(response: http::Response<Body>) -> Result<Self, Arc<str>> {
+    fn of(response: http::Response<Body>) -> Result<Self, StreamEnd> {
         if let Some(status) = Status::from_header_map(response.headers()) {
-            return Err(status::end_reason(&status));
+            return Err(StreamEnd::of(&status));
         }
         if response.status() != StatusCode::OK {
             let status = response.status();
@@ -60,17 +59,17 @@ impl Messages {
         })
     }
 
-    pub(crate) async fn next(&mut self) -> Result<Bytes, Arc<str>> {
+    pub(crate) async fn next(&mut self) -> Result<Bytes, StreamEnd> {
         loop {
             if let Some(message) = self.splitter.next() {
                 return Ok(payload(message, MESSAGE_BYTES_MAX)?);
             }
             let frame = poll_fn(|cx| Pin::new(&mut self.body).poll_frame(cx)).await;
             let frame = frame.ok_or(NO_STATUS)?;
-            let frame = frame.map_err(|status| status::end_reason(&status))?;
+            let frame = frame.map_err(|status| StreamEnd::of(&status))?;
             self.splitter.chunk = frame.into_data().map_err(|last| {
                 let status = last.trailers_ref().and_then(Status::from_header_map);
-                status.map_or(NO_STATUS.into(), |status| status::end_reason(&status))
+                status.map_or(NO_STATUS.into(), |status| StreamEnd::of(&status))
             })?;
         }
     }
@@ -185,6 +184,8 @@ fn payload(mut message: Bytes, limit: usize) -> Result<Bytes, String> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use std::collections::VecDeque;
     use std::task::{Context, Poll};
 
@@ -193,6 +194,11 @@ mod tests {
     use http_body::Frame;
 
     use super::*;
+    use crate::net::status;
+
+    fn text_of(end: StreamEnd) -> Arc<str> {
+        status::reason(&end.into_error(&"store".into()))
+    }
 
     type Item = Result<Frame<Bytes>, Status>;
 
@@ -229,7 +235,7 @@ mod tests {
         loop {
             match messages.next().now_or_never().unwrap() {
                 Ok(message) => all.push(message),
-                Err(reason) => return (all, reason),
+                Err(reason) => return (all, text_of(reason)),
             }
         }
     }
@@ -306,7 +312,10 @@ mod tests {
             let mut response = http::Response::new(Body::empty());
             *response.status_mut() = status;
             *response.headers_mut() = headers;
-            assert_eq!(Messages::of(response).err().as_deref(), Some(expected));
+            assert_eq!(
+                Messages::of(response).err().map(text_of).as_deref(),
+                Some(expected)
+            );
         }
     }
 

@@ -227,15 +227,11 @@ impl Dialer {
         let headers = self.headers(connection.authority(), path);
         let mut headers = headers.map_err(|error| TransportError::Refused(Box::new(error)))?;
         if let Some(to) = forward_to {
-            let name = match to.store_id() {
-                Some(_) => "tikv-forwarded-host",
-                None => "pd-forwarded-host",
-            };
             let host = to.address().parse().map_err(|_| TransportError::Address {
                 address: to.address().clone(),
                 message: "the address is not valid in gRPC metadata".into(),
             })?;
-            headers.insert(name, host);
+            headers.insert(to.forwarding_header(), host);
         }
         Ok(MetadataMap::from_headers(headers))
     }

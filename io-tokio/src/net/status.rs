@@ -7,6 +7,7 @@ use std::error::Error as _;
 use std::fmt::{self, Write as _};
 use std::sync::Arc;
 
+use tikv_core::batch_commands::status_error;
 use tikv_core::driver::TransportError;
 use tonic::{Code, Status};
 
@@ -50,29 +51,38 @@ pub(crate) fn broken(address: &Arc<str>, message: Arc<str>) -> TransportError {
     }
 }
 
-/// The error for the requests that were sent on a stream that has ended for this
-/// [reason](end_reason).
-pub(crate) fn stream_ended(address: &Arc<str>, reason: Arc<str>) -> TransportError {
-    let code = Code::Unauthenticated as u32;
-    let status = reason.strip_prefix(&format!("gRPC status {code}: "));
-    let status = status.map(|message| TransportError::Status {
-        address: address.clone(),
-        code,
-        message: message.into(),
-    });
-    // The status is kept only if it proves that the store has read none of the stream's requests.
-    let refusal = status.filter(|status| !status.may_have_been_sent());
-    refusal.unwrap_or_else(|| broken(address, reason))
+/// The reason for which a BatchCommands stream has ended.
+#[derive(Debug)]
+pub(crate) enum StreamEnd {
+    /// The server has sent a status.
+    Status { code: Code, message: String },
+    /// The stream has failed, or this process has closed it.
+    Broken(Arc<str>),
 }
 
-/// The reason for which a stream has ended with this status.
-pub(crate) fn end_reason(status: &Status) -> Arc<str> {
-    if is_local_error(status) {
-        return text(status);
+impl StreamEnd {
+    pub(crate) fn of(status: &Status) -> Self {
+        if is_local_error(status) {
+            return StreamEnd::Broken(text(status));
+        }
+        StreamEnd::Status {
+            code: status.code(),
+            message: status.message().to_owned(),
+        }
     }
-    match status.code() {
-        Code::Ok => "the server ended the stream".into(),
-        code => format!("gRPC status {}: {}", code as i32, status.message()).into(),
+
+    /// The error for the requests that were sent on the stream.
+    pub(crate) fn into_error(self, address: &Arc<str>) -> TransportError {
+        match self {
+            StreamEnd::Status { code, message } => status_error(address, code as u32, &message),
+            StreamEnd::Broken(reason) => broken(address, reason),
+        }
+    }
+}
+
+impl<T: Into<Arc<str>>> From<T> for StreamEnd {
+    fn from(reason: T) -> Self {
+        StreamEnd::Broken(reason.into())
     }
 }
 

@@ -3,3 +3,6 @@
 
 pub mod frame;
 pub mod mux;
+mod status;
+
+pub use self::status::status_error;

@@ -19,7 +19,7 @@ use super::probe::StreamProbe;
 use crate::batch::messages::Messages;
 use crate::grpc::connection::Connection;
 use crate::grpc::raw_codec::RawMessage;
-use crate::net::status;
+use crate::net::status::{self, StreamEnd};
 use crate::runtime::tasks::{Tasks, catch_panic};
 use crate::runtime::writer::StreamGuard;
 use crate::telemetry::pool_event::PoolEvent;
@@ -29,7 +29,7 @@ const PATH: &str = "/tikvpb.Tikv/BatchCommands";
 /// Runs one connection until it breaks. Its tasks belong to `tasks`.
 pub(crate) async fn run(pool: Arc<Pool>, link: Link, tasks: Tasks) {
     let error = match catch_panic(run_stream(&pool, link, &tasks)).await {
-        Ok(Ok(reason)) => status::stream_ended(&pool.address, reason),
+        Ok(Ok(reason)) => reason.into_error(&pool.address),
         Ok(Err(error)) => return pool.on_connect_failed(link, &status::reason(&error)),
         Err(panic) => {
             pool.note(pool.metrics_now(), PoolEvent::Panicked);
@@ -46,7 +46,7 @@ async fn run_stream(
     pool: &Arc<Pool>,
     link: Link,
     tasks: &Tasks,
-) -> Result<Arc<str>, TransportError> {
+) -> Result<StreamEnd, TransportError> {
     let conn = link.connection();
     let began = pool.metrics_now();
     let connection = pool.dialer.connect(&pool.address, tasks).await;
@@ -106,7 +106,7 @@ async fn receive(
     link: Link,
     connection: &Connection,
     request: Request<impl Stream<Item = Frame> + Send + 'static>,
-) -> Result<Infallible, Arc<str>> {
+) -> Result<Infallible, StreamEnd> {
     let compression = pool.dialer.config().compression;
     // The response headers arrive with the server's first frame. Requests do not wait
     // for them: the connection pulls them out of `request` meanwhile.
