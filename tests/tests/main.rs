@@ -6,6 +6,7 @@ mod book_driver;
 mod book_guide;
 mod book_migration;
 mod book_testing;
+mod book_transport;
 mod child;
 mod compat;
 mod configuration;

@@ -1,8 +1,11 @@
 //! No runtime is baked in: the same suite passes on async-std, on tokio and on a bare executor,
 //! each over the cluster in this process.
 
+use std::sync::Arc;
+
 use tikv::blocking::{self, Wait};
-use tikv_core::{Error, Result};
+use tikv::driver::TokioDriver;
+use tikv_core::{Error, ProtocolConfig, Result, TransactionClient};
 use tikv_mock::Cluster;
 use tikv_tests::conformance;
 
@@ -40,6 +43,26 @@ fn on_tokio() {
     runtime
         .block_on(async { tokio::spawn(whole_api()).await.unwrap() })
         .unwrap();
+}
+
+#[test]
+fn the_tokio_driver_passes_the_checks_of_transports() -> Result<()> {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let cluster = Cluster::builder().start();
+    let pd = runtime.block_on(cluster.serve()).unwrap();
+    let driver = TokioDriver::on(runtime.handle().clone(), &tikv::Config::default())?;
+    let connect =
+        TransactionClient::connect_on(Arc::new(driver.clone()), pd, ProtocolConfig::default());
+    let client = runtime.block_on(connect)?;
+
+    // A call has a task until its headers arrive. So this also fails if the mock, unlike PD, sends
+    // those of a watch before its first change.
+    runtime.block_on(conformance::cancellation(&client, || driver.stats().tasks))?;
+    // The server has a task for each open stream.
+    runtime.block_on(conformance::streams(&client, || {
+        runtime.metrics().num_alive_tasks()
+    }))?;
+    conformance::wake_ups(&client)
 }
 
 #[test]

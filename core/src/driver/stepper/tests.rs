@@ -6,10 +6,13 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::{Poll, Wake};
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 
 use super::table::CANCELLED_MAX;
 use super::*;
 use crate::base::{OnDrop, TransportError, Why};
+use crate::driver::perform::{OVERDUE_AFTER, OpenRequest, Reroute};
+use crate::driver::responder::ReplySlot;
 use crate::driver::{Endpoint, HttpCall, Io, RequestStream, Rpc, TsoRequest};
 use crate::wire::{Command, HttpRequest, Response};
 
@@ -474,4 +477,50 @@ fn the_driver_claims_spaced_timestamps_only_after_they_are_declared() {
     assert!(!stepper.driver().spaces_timestamps());
     stepper.set_spaces_timestamps(true);
     assert!(stepper.driver().spaces_timestamps());
+}
+
+/// A sender that finds a better route as soon as it searches.
+struct BetterRoute;
+
+impl Reroute for BetterRoute {
+    fn overdue_at(&self) -> Instant {
+        Instant::ZERO + OVERDUE_AFTER
+    }
+
+    fn search<'a>(&'a self, _: &'a Io<'_>, _: Arc<ReplySlot>) -> BoxFuture<'a, Arc<str>> {
+        async { "s1".into() }.boxed()
+    }
+
+    fn keep_open(&self, _: OpenRequest) -> bool {
+        true
+    }
+}
+
+#[test]
+fn a_request_leaves_a_silent_address_at_once_and_a_hanging_store_when_it_is_overdue() {
+    for (is_connecting, expected) in [(true, Instant::ZERO), (false, BetterRoute.overdue_at())] {
+        let mut stepper = Stepper::with_clock(7, || Instant::ZERO, Waker::noop().clone());
+        let driver = stepper.driver();
+        stepper.start(async move {
+            let to = Endpoint::store(1, "s1");
+            let command = Command::Get(Default::default());
+            let action = Action::Send(Rpc::new(&to, &command, Instant::FAR_FUTURE));
+            let io = Io::new(&driver, "get");
+            io.perform(action).rerouted_by(Some(&BetterRoute)).await
+        });
+        let (action, _) = stepper.poll_action().unwrap();
+        if is_connecting {
+            stepper.handle_connecting(action);
+        }
+
+        let error = loop {
+            if let Some((_, Some(Reply::Response(result)))) = stepper.poll_result() {
+                break result.unwrap_err();
+            }
+            let timeout = stepper.poll_timeout().unwrap();
+            stepper.handle_timeout(timeout).unwrap();
+        };
+        assert_eq!(stepper.now(), expected);
+        assert_eq!(error.may_have_been_sent(), !is_connecting);
+    }
 }

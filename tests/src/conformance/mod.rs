@@ -1,7 +1,9 @@
 //! One suite for every driver: the whole public API, once, against a cluster that is empty.
 //!
 //! Each check leaves its own keys behind, under a prefix of its own. A check panics where the
-//! driver, or the protocol under it, does not keep its word.
+//! driver, or the protocol under it, breaks its contract.
+
+mod transport;
 
 use std::time::Duration;
 
@@ -9,6 +11,8 @@ use tikv_core::{
     CommitMode, Error, KeyRange, KvPair, RawClient, Result, Timestamp, TransactionClient,
     TransactionOptions, Ttl,
 };
+
+pub use self::transport::{cancellation, streams, wake_ups};
 
 /// The result of a call; `None` if a store of the 8.5 line lacks its feature. Later stores have every feature, so
 /// their refusal is an error.
