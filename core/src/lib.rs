@@ -7,6 +7,7 @@
 //! architecture describes the private modules.
 
 #![forbid(unsafe_code)]
+#![warn(clippy::match_bool)]
 #![cfg_attr(
     not(test),
     warn(

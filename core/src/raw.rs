@@ -2,6 +2,8 @@
 //!
 //! A single key takes one request, a scan one per page, and a batch several concurrent ones. A raw
 //! client sees no versions and takes no locks. (client-go: `rawkv.Client`)
+//!
+//! Tests: `cargo test --workspace --lib --test client raw::`
 
 use std::collections::BTreeMap;
 use std::fmt;

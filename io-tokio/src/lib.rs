@@ -107,6 +107,7 @@
 //! | `tls-no-provider` | off | [`Tls`] without ring; the application installs a provider |
 
 #![forbid(unsafe_code)]
+#![warn(clippy::match_bool)]
 #![cfg_attr(
     not(test),
     warn(

@@ -25,6 +25,8 @@
 //! | connecting, readiness, closing | `connect.rs`, `endpoints/` |
 //! | timers, tasks and backoff for applications | `runtime.rs`, `backoff.rs` |
 //! | the cost limits of a get | `hot_path_tests.rs` |
+//!
+//! Tests: `cargo test --workspace --lib --test client api::`
 
 #![expect(clippy::manual_async_fn, reason = "it would nest two futures")]
 

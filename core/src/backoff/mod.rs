@@ -16,6 +16,8 @@
 //!
 //! A new kind of backoff needs a variant of `BackoffKind` in `base/wait_reason.rs` and a row in
 //! `delays`. `routing/region_error.rs` chooses the kind for each region error.
+//!
+//! Tests: `cargo test --workspace --lib --test client backoff::`
 
 mod backoffer;
 pub(crate) mod budget;

@@ -14,6 +14,8 @@
 //! | `grpc_code` | gRPC status codes |
 //! | `invariants` | support for the checks that debug builds make |
 //! | `planted_bug` | deliberate bugs that the simulation must find |
+//!
+//! Tests: `cargo test --workspace --lib --test client base::`
 
 pub(crate) mod boxed;
 pub mod codec;

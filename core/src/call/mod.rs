@@ -14,6 +14,8 @@
 //! | `resumed` | a request that stays open while it is sent to another store |
 //! | `row_limit` | the rows of a read after a request has timed out |
 //! | `source`, `trace` | the request source and the trace context |
+//!
+//! Tests: `cargo test --workspace --lib --test client call::`
 
 mod back_off;
 mod counted;

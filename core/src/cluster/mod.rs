@@ -23,6 +23,8 @@
 //! | `background` | the work that closing waits for, and its limits |
 //!
 //! Concurrent callers that need the same data share one load. (client-go: `KVStore`)
+//!
+//! Tests: `cargo test --workspace --lib --test client cluster::`
 
 mod background;
 mod causes;

@@ -85,6 +85,8 @@
 //! | flushes before the commit | `pipelined` |
 //! | metrics | `measure` |
 //! | lock TTLs and heartbeats | `txn::lock` |
+//!
+//! Tests: `cargo test --workspace --lib --test client commit::`
 
 mod cleanup;
 mod commit_after;

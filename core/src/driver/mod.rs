@@ -116,6 +116,8 @@
 // expected_wait    whether a call waits for another transaction
 // task_progress    the progress of a background task, which its `Io` holds
 // test_driver      the driver of unit tests
+//
+// Tests: `cargo test --workspace --lib --test scenarios -- driver:: book_transport:: runtimes::`
 pub(crate) mod action;
 pub(crate) mod awaited_tasks;
 pub(crate) mod contract;

@@ -31,6 +31,8 @@
 //! | `task` | the background task that performs the steps and reads the streams |
 //!
 //! Only `spill::job` and the files after `machine` have I/O.
+//!
+//! Tests: `cargo test --workspace --lib --test client feed::`
 
 mod activity;
 mod change;

@@ -32,6 +32,8 @@
 //! | `draft` | the values of one attempt |
 //! | `queue` | the members and the groups of one queue |
 //! | `registry` | the queues of a client |
+//!
+//! Tests: `cargo test --workspace --lib --test client group::`
 
 mod draft;
 mod queue;

@@ -8,6 +8,8 @@
 //! | `mod` | [`StoreHealth`], which shares the machine between threads |
 //! | `machine` | the states, with their diagram |
 //! | `slowness` | the signals that a store is slow |
+//!
+//! Tests: `cargo test --workspace --lib --test client health::`
 
 mod machine;
 mod slowness;

@@ -28,6 +28,8 @@
 //! A new request also needs a variant in `wire/command`, and an entry in `forwarding` if PD
 //! forwards it. Its handler in PD must check that the server has started: PD accepts requests
 //! before that, and a panic in a gRPC handler ends the process.
+//!
+//! Tests: `cargo test --workspace --lib --test client pd::`
 
 mod access;
 mod access_checks;

@@ -13,6 +13,8 @@
 //! A new read option needs a field and a check in `read_options`, and a setter in
 //! `api/read/options.rs`. If it affects the choice of replica, it also goes into
 //! `SelectorOptions`; if TiKV must see it, into `wire/context.rs`.
+//!
+//! Tests: `cargo test --workspace --lib --test client replica::`
 
 mod forward;
 mod preference;

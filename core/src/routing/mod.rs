@@ -17,6 +17,8 @@
 //!
 //! A new region error goes into `region_error`. If it needs a new `Effect`, `replica/selector.rs`
 //! or `dispatch::to_region` applies that; for a new kind of backoff, see `backoff`.
+//!
+//! Tests: `cargo test --workspace --lib --test client routing::`
 
 mod bench;
 mod cache;

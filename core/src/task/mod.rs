@@ -8,6 +8,8 @@
 //! | `byte_limit` | a limit on the bytes in use |
 //! | `concurrent` | many futures at once within one task |
 //! | `wait` | `until`, `sleep`, `detached`, `attached` and `AbortOnDrop` |
+//!
+//! Tests: `cargo test --workspace --lib task::`
 
 mod byte_limit;
 mod concurrent;

@@ -6,6 +6,8 @@
 //! | `metrics/` | metric events; start here to add a metric |
 //! | `stats/` | the totals of a caller's calls, and their text form |
 //! | `trace` | trace events and their categories |
+//!
+//! Tests: `cargo test --workspace --lib --test client telemetry::`
 
 pub(crate) mod event;
 pub(crate) mod metrics;

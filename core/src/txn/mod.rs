@@ -22,6 +22,8 @@
 //! | `rollback_records` | the rollback records that change feeds need |
 //! | `unattended` | limits for work without a caller |
 
+// Tests: `cargo test --workspace --lib --test client txn::`
+
 pub mod buffer;
 pub(crate) mod contention;
 pub(crate) mod debug_info;

@@ -9,6 +9,8 @@
 // wrong_store      the responses that may come from another store
 // batch_commands/  the frames and the multiplexer of the BatchCommands stream
 // tso/             batches of timestamp requests
+//
+// Tests: `cargo test --workspace --lib wire::`
 pub mod batch_commands;
 pub(crate) mod command;
 pub(crate) mod context;

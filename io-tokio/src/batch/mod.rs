@@ -1,4 +1,6 @@
 //! The BatchCommands streams to stores.
+//!
+//! Tests: `cargo test --workspace --lib --test over_grpc -- batch:: requests:: connections::`
 
 mod messages;
 pub(crate) mod pool;

@@ -16,6 +16,8 @@
 //! # }
 //! ```
 
+// Tests: `cargo test --workspace --lib --test over_grpc -- driver:: life_cycle:: endings::`
+
 mod call_reply;
 mod inner;
 mod spill_file;

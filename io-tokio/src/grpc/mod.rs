@@ -1,4 +1,6 @@
 //! HTTP/2 connections, and the gRPC calls on them other than BatchCommands; PD's HTTP API.
+//!
+//! Tests: `cargo test --workspace --lib --test over_grpc -- grpc:: network:: timestamps::`
 
 pub(crate) mod connect;
 mod connect_error;

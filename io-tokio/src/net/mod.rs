@@ -1,4 +1,6 @@
 //! Byte streams to servers: addresses, TCP, TLS, and the errors of the transport.
+//!
+//! Tests: `cargo test --workspace --lib --test over_grpc -- net:: certificates:: endpoints::`
 
 pub(crate) mod address;
 pub mod connector;

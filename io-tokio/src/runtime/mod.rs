@@ -2,6 +2,8 @@
 //! client.
 
 // The private modules are the time, locks and tasks of this crate, on tokio.
+//
+// Tests: `cargo test --workspace --lib --test over_grpc -- runtime:: life_cycle::`
 pub(crate) mod clock;
 pub(crate) mod deadlines;
 pub(crate) mod drop_guarded;

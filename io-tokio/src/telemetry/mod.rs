@@ -1,4 +1,6 @@
 //! Logs, metrics and statistics of the driver.
+//!
+//! Tests: `cargo test --workspace --lib --test scenarios -- telemetry:: metrics::`
 
 pub(crate) mod log;
 #[cfg(feature = "metrics")]

@@ -157,3 +157,30 @@ fn planted_bugs_stay_out_of_algorithms() {
         "`plant!` is an expression on one line, or the first statement of a function; see core/src/base/planted_bug.rs.",
     );
 }
+
+#[test]
+fn the_tests_of_the_client_mirror_the_layers_and_each_layer_names_its_command() {
+    let layers = layers("core/src");
+    let mut broken = Vec::new();
+    for entry in fs::read_dir(root().join("tests/tests/client")).unwrap() {
+        let name = entry.unwrap().file_name().into_string().unwrap();
+        if !layers.contains(&name) && !["across", "main.rs"].contains(&&*name) {
+            broken.push(format!(
+                "tests/tests/client/{name} is not named after a layer"
+            ));
+        }
+    }
+    for layer in layers {
+        let read = |path: String| fs::read_to_string(root().join("core/src").join(path));
+        let text = read(format!("{layer}/mod.rs"))
+            .or_else(|_| read(format!("{layer}.rs")))
+            .unwrap();
+        let command = text.lines().find(|it| it.contains("Tests: `cargo test"));
+        if !command.is_some_and(|it| it.contains(&format!(" {layer}::"))) {
+            broken.push(format!(
+                "the comment of `{layer}` lacks the command for its tests"
+            ));
+        }
+    }
+    none(broken, "tests/tests/client/main.rs describes the layout.");
+}

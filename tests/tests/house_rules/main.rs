@@ -6,6 +6,7 @@ mod leftovers;
 mod mock_internals;
 mod source;
 mod statics;
+mod style;
 
 use std::fs;
 use std::process::Command;

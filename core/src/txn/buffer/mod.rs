@@ -26,6 +26,8 @@
 //! share the buffer for writing, put it behind a lock. (client-go: `unionstore.MemBuffer`,
 //! `unionstore.MemDB`, `art.ART`)
 
+// Tests: `cargo test --workspace --lib --test client txn::buffer::`
+
 mod arena;
 mod before;
 mod compact;

@@ -32,6 +32,8 @@
 //!
 //! Only `turns` waits or reads the clock. `api::transact::attempts` carries out the machine's
 //! steps, and `api::transaction::reservation` holds the locks.
+//!
+//! Tests: `cargo test --workspace --lib --test client txn::contention::`
 
 mod keys;
 mod lock_plan;

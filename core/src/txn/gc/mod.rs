@@ -9,6 +9,8 @@
 //! | `mod` | one round |
 //! | `schedule` | the choice of the process that runs a periodic round |
 //! | `barriers` | the barriers of a client, and their requests to PD |
+//!
+//! Tests: `cargo test --workspace --lib --test client txn::gc::`
 
 pub(crate) mod barriers;
 pub(crate) mod schedule;

@@ -20,6 +20,8 @@
 //! | `statement`, `fair` | the locks of a statement, and the calls that end it |
 //!
 //! (client-go: `actionPessimisticLock`, `actionPessimisticRollback`, `KVTxn.lockKeys`)
+//!
+//! Tests: `cargo test --workspace --lib --test client txn::pessimistic::`
 
 mod batch;
 mod call;

@@ -13,6 +13,8 @@
 //! | `settle` | the decision of a transaction before its locks expire |
 //! | `late_prewrites` | the wait before such a decision, if a prewrite can ignore it |
 //! | `waits` | the list of locks that calls wait for |
+//!
+//! Tests: `cargo test --workspace --lib --test client txn::resolver::`
 
 mod async_commit;
 mod cleanup;
