@@ -2,7 +2,7 @@
 //! and calls from other threads.
 
 use std::pin::pin;
-use std::sync::mpsc;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
@@ -10,16 +10,17 @@ use futures_util::future::{Either, abortable, poll_immediate, select};
 use tikv_core::{Error, KeyRange, Result, TransactionClient};
 use tikv_proto::meta_storagepb::PutRequest;
 
-/// The watches that are open at once. Half as many are still more than the requests that a client
-/// sends in the background.
+/// The watches that are open at once.
 const WATCHES: usize = 40;
+/// A bound on the calls that a client begins in the background during a check.
+const BACKGROUND_CALLS: usize = 8;
 /// The limit of each wait. A correct driver needs milliseconds.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 /// The calls of each kind in [`wake_ups`]. If each waits for the loop's next timer, they take much
 /// longer than [`WAIT_MAX`].
 const CALLS: usize = 200;
 
-/// Checks that dropped calls leave nothing open, and do not disturb later ones.
+/// Checks that dropped calls are closed, and do not disturb later ones.
 ///
 /// `open_calls` returns the number of gRPC calls that the transport has begun and not closed.
 pub async fn cancellation(
@@ -37,7 +38,7 @@ pub async fn cancellation(
     }
 
     // These watches have no deadline and get no response, so only their cancellation ends them.
-    let limit = open_calls() + WATCHES / 2;
+    let limit = open_calls() + BACKGROUND_CALLS;
     let mut tasks = Vec::new();
     for _ in 0..WATCHES {
         let range = KeyRange::prefix("/cancel/");
@@ -48,7 +49,7 @@ pub async fn cancellation(
     }
     wait_until(
         client,
-        || open_calls() > limit,
+        || open_calls() >= WATCHES,
         "the watches were not opened",
     )
     .await;
@@ -69,7 +70,7 @@ pub async fn cancellation(
 /// `open_calls` is that of [`cancellation`].
 pub async fn streams(client: &TransactionClient, open_calls: impl Fn() -> usize) -> Result<()> {
     let pd = client.pd();
-    let limit = open_calls() + WATCHES / 2;
+    let limit = open_calls() + BACKGROUND_CALLS;
     let mut watches = Vec::new();
     for _ in 0..WATCHES {
         watches.push(
@@ -95,6 +96,10 @@ pub async fn streams(client: &TransactionClient, open_calls: impl Fn() -> usize)
     drop(watches);
     wait_until(client, || open_calls() < limit, "dropped streams stay open").await;
 
+    feeds(client, open_calls).await
+}
+
+async fn feeds(client: &TransactionClient, open_calls: impl Fn() -> usize) -> Result<()> {
     // The second feed subscribes on the stream of the first, with a later request.
     let mut feeds = Vec::new();
     for key in ["streams/a", "streams/b"] {
@@ -112,6 +117,20 @@ pub async fn streams(client: &TransactionClient, open_calls: impl Fn() -> usize)
         assert_eq!((change.key, change.value), (key.into(), Some("1".into())));
         feeds.push(feed);
     }
+
+    // The least of several samples has no short background request in it.
+    let mut with_feeds = open_calls();
+    for _ in 0..10 {
+        client.runtime().sleep(Duration::from_millis(10)).await;
+        with_feeds = with_feeds.min(open_calls());
+    }
+    drop(feeds);
+    wait_until(
+        client,
+        || open_calls() < with_feeds,
+        "the stream of dropped feeds stays open",
+    )
+    .await;
     Ok(())
 }
 
@@ -160,8 +179,13 @@ fn repeat_on_thread(
         Ok(())
     };
     thread::spawn(move || sender.send(repeat()));
-    let result = result.recv_timeout(WAIT_MAX);
-    result.unwrap_or_else(|_| panic!("{kind} from another thread do not wake the driver"))
+    match result.recv_timeout(WAIT_MAX) {
+        Ok(result) => result,
+        Err(RecvTimeoutError::Timeout) => {
+            panic!("{kind} from another thread do not wake the driver")
+        }
+        Err(RecvTimeoutError::Disconnected) => panic!("{kind} on another thread have panicked"),
+    }
 }
 
 async fn wait_until(client: &TransactionClient, condition: impl Fn() -> bool, failure: &str) {
