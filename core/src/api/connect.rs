@@ -15,7 +15,7 @@ use crate::base::{
     TransportError, Why, boxed,
 };
 use crate::call::{Call, CallOptions, Observers, counted};
-use crate::cluster::{Cluster, with_heartbeat};
+use crate::cluster::{Cluster, connected_store_ids};
 use crate::dispatch::ClientHandle;
 use crate::driver::{Driver, Io};
 use crate::pd::{KeyspaceFound, PdClient, is_not_pd};
@@ -178,7 +178,7 @@ async fn probe_until_ready(io: &Io<'_>, handle: &ClientHandle, timeout: Duration
         cluster.pd.check_access(&call).await?;
         cluster.oracle.timestamp(&mut call).await?;
         let listed = cluster.stores.list(&mut call).await?;
-        let stores: Vec<_> = with_heartbeat(&listed)
+        let stores: Vec<_> = connected_store_ids(&listed)
             .filter_map(|id| cluster.stores.table.get(id))
             .filter(|store| store.engine() == Engine::Tikv)
             .collect();
@@ -191,7 +191,7 @@ async fn probe_until_ready(io: &Io<'_>, handle: &ClientHandle, timeout: Duration
 
         let unreachable = found.iter().position(|found| *found != Liveness::Reachable);
         let cause = match unreachable {
-            Some(index) => stores[index].loss(),
+            Some(index) => stores[index].outage_cause(),
             None if stores.is_empty() => None,
             None => return Ok(()),
         };

@@ -18,6 +18,9 @@ use crate::driver::{Driver, Io};
 /// - `counted!(handle, label, BUDGET, |call| body)` for a call of a client, which fails if that is
 ///   closed.
 ///
+/// `label` names the call in metrics. `BUDGET` is the name of a constant in `backoff::budget`. The
+/// body gets `io` as an `&Io`, or `call` as an `&mut Call`.
+///
 /// A macro, since the compiler can't prove `Send` for a function that takes an async closure.
 macro_rules! counted {
     ($driver:expr, $label:expr, |$io:pat_param| $body:expr) => {
@@ -69,8 +72,8 @@ pub(crate) fn counted_stream<T: 'static>(
 }
 
 impl CallOptions {
-    /// Applies the options to a call that begins. It is [pending](Self::enter) until the result is
-    /// dropped.
+    /// Applies the options to a call that begins. The call is [pending](Self::enter) until the
+    /// result is dropped.
     pub(crate) fn apply_to(&self, io: &Io<'_>) -> Option<Counted> {
         self.mark_internal(io);
         if self.is_step {

@@ -20,8 +20,8 @@ use crate::driver::responder::ReplySlot;
 use crate::driver::{Action, Io, Reply, Rpc};
 use crate::task::until;
 
-/// The maximum number of late requests that a client keeps open. The locks of further ones expire
-/// by their TTL.
+/// The maximum number of late requests that a client keeps open. The locks of further requests
+/// expire by their TTL.
 const OPEN_MAX: usize = 256;
 
 /// The late requests of one lock call.

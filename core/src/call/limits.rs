@@ -90,11 +90,12 @@ impl Call<'_> {
         earliest(self.deadline(), limit.map(|limit| self.now() + limit))
     }
 
-    /// As [`wait`](Self::wait), for shared work that retries. `join` starts it unless it is in
-    /// flight, and returns it with a function that names what it waits for.
+    /// As [`wait`](Self::wait), for shared work that retries. `join` starts the work unless it is
+    /// in flight. It returns the future of the work, and a function that gives the cause for a
+    /// timeout.
     ///
-    /// The work may have begun long before the call. If it gives up, the wait counts as backoff,
-    /// and the call joins it again for the time or the budget that is left.
+    /// The work may have begun long before the call. If the work gives up, the wait counts as
+    /// backoff, and the call joins the work again for the time or the budget that is left.
     pub(crate) async fn wait_for_shared<T, F: Future<Output = Result<T>>, C: FnOnce() -> Error>(
         &mut self,
         waiting_for: Why,

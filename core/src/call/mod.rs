@@ -66,9 +66,9 @@ pub(crate) struct Call<'a> {
     backoff: Backoffer,
     /// Whether the attempt timeout of reads is off, so that a slow replica is awaited.
     attempt_timeout_disabled: bool,
-    /// Whether it runs without a caller.
+    /// Whether the call runs without a caller.
     is_background: bool,
-    /// Whether its budget applies even with a timeout.
+    /// Whether the backoff budget applies even with a timeout.
     keeps_budget: bool,
     /// Whether a request that takes locks may have left the process.
     has_sent_locks: bool,
@@ -90,8 +90,8 @@ pub(crate) struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
-    /// Begins a call with the timeout of its call options. Without one, it may back off for
-    /// `budget_ms` in total (see `backoff::budget`).
+    /// Begins a call with the timeout of its call options. Without a timeout, the call may back off
+    /// for `budget_ms` in total (see `backoff::budget`).
     pub(crate) fn new(io: &'a Io<'a>, call_options: &'a CallOptions, budget_ms: u32) -> Self {
         call_options.mark_internal(io);
         let backoff = Backoffer::new(budget_ms, call_options.config.backoff_weight)

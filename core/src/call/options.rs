@@ -91,7 +91,7 @@ pub(crate) struct SharedOptions {
 }
 
 /// The deadline of a call that runs the application's code. Objects that outlive the call keep a
-/// reference to it, so it is lifted when the call ends.
+/// reference to it, so the deadline is lifted when the call ends.
 #[derive(Debug)]
 pub(crate) struct SharedDeadline {
     until: Instant,

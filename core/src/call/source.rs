@@ -91,9 +91,9 @@ pub(crate) fn is_internal(label: &str) -> bool {
     label.starts_with("internal_")
 }
 
-/// Whether a request from this source uses no request units. Administrative ones, such as user
-/// management, use none: otherwise a group without units could not be reconfigured. (client-go:
-/// `shouldBypass`)
+/// Whether a request from this source uses no request units. Administrative requests, such as those
+/// of user management, are exempt: otherwise a group without units could not be reconfigured.
+/// (client-go: `shouldBypass`)
 pub(crate) fn is_exempt(source: &str, command: &Command, next_gen: bool) -> bool {
     let is_analyze = match command {
         Command::Coprocessor(request) | Command::CoprocessorStream(request) => {

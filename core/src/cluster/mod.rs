@@ -66,7 +66,7 @@ pub(crate) use region_loader::{LookupKey, RangePart, RegionLoader};
 pub(crate) use resource_control::controller::ResourceGroups;
 pub(crate) use route_checks::ROUND_INTERVAL;
 pub(crate) use safe_timestamps::SafeTimestamps;
-pub(crate) use store_monitor::{ReadTest, StoreMonitor, with_heartbeat};
+pub(crate) use store_monitor::{ReadTest, StoreMonitor, connected_store_ids};
 
 /// The parts of a client that all its transactions, snapshots and calls share.
 pub(crate) struct Cluster {

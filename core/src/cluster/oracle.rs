@@ -35,7 +35,7 @@ pub(crate) struct TimestampSource {
     /// The start of the last refresh, in nanoseconds. It limits the rate of refreshes while they
     /// fail.
     refreshed_at: AtomicU64,
-    /// For the application's use of the low-resolution timestamp.
+    /// Refreshes the low-resolution timestamp while the application uses it.
     refresher: Arc<Refresher>,
 }
 

@@ -123,7 +123,7 @@ impl Cluster {
             // The next request that needs a feature of the stores lists them first.
             StoreListing::Skipped => return stores.table.mark_outdated(),
         };
-        stores.probe_unused(io);
+        stores.probe_unhealthy(io);
         let mut call = Call::new(io, options, budget::UNLIMITED).with_deadline(Some(deadline));
         // After a failure the next round tries again.
         if let Ok(listed) = stores.list(&mut call).await {

@@ -51,7 +51,8 @@ impl Refresher {
         !self.is_running.swap(true, Relaxed)
     }
 
-    /// Extends the use, unless that has just been done. Returns its former end.
+    /// Extends `used_until`, and returns its former value. `None` if it was extended within
+    /// [`SAME_USE`].
     fn extend(&self, now: Instant) -> Option<Instant> {
         let used_until = Instant::from_nanos(self.used_until.load(Relaxed));
         if used_until.since(now) > IN_USE_FOR - SAME_USE {

@@ -68,14 +68,15 @@ impl RegionLoader {
         }
     }
 
-    /// Whether the region is not cached, or has expired. An invalid one says nothing about its
-    /// neighbours.
-    pub(crate) fn is_unknown(&self, at: LookupKey<'_>, now: Instant) -> bool {
+    /// Whether the region is not cached, or has expired. An invalidated region does not count,
+    /// since it says nothing about its neighbours.
+    pub(crate) fn is_missing_or_expired(&self, at: LookupKey<'_>, now: Instant) -> bool {
         let cached = self.cached_at(at);
         cached.is_none_or(|region| !region.is_valid(now) && region.invalid_reason().is_none())
     }
 
-    /// Caches the first regions of `rest`, or its last ones. `call` should not back off.
+    /// Caches the first regions of `rest`, or its last regions if `reverse` is set. `call` should
+    /// not back off.
     pub(crate) async fn list_ahead(
         &self,
         call: &mut Call<'_>,

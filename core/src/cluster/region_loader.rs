@@ -35,7 +35,17 @@ const RELOADS_MAX: usize = 256;
 /// The number of cached regions that a periodic sweep visits.
 const PERIODIC_SWEEP_REGIONS: usize = 10 * GC_REGIONS;
 /// client-go's reason for a reload in the background.
-const RELOAD: &str = "Reload:Delayed";
+const RELOAD_REASON: &str = "Reload:Delayed";
+/// Inserts a region from PD's leader. Requests in flight stop using the regions that it replaces.
+const INVALIDATE_OLD: InsertMode = InsertMode {
+    invalidate_old: true,
+    from_pd_leader: true,
+};
+/// Inserts a region from PD's leader. Requests in flight keep using the regions that it replaces.
+const KEEP_OLD_VALID: InsertMode = InsertMode {
+    invalidate_old: false,
+    from_pd_leader: true,
+};
 
 /// The regions of a cluster.
 pub(crate) struct RegionLoader {
@@ -50,7 +60,7 @@ pub(crate) struct RegionLoader {
     sweep_cursor: Mutex<Key>,
 }
 
-/// The identity of a load; concurrent equal ones are shared.
+/// The identity of a load; concurrent loads with the same identity are shared.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum RegionLoadId {
     /// Keys without a usable cached region.
@@ -191,7 +201,10 @@ impl RegionLoader {
             let region = match found {
                 Lookup::Hit(region) => return Ok(region),
                 Lookup::Reload(region) => {
-                    call.note(RoutingMeasure::Load { by, reason: RELOAD });
+                    call.note(RoutingMeasure::Load {
+                        by,
+                        reason: RELOAD_REASON,
+                    });
                     self.reload_later(call.io(), query.clone(), &region);
                     region
                 }
@@ -224,7 +237,7 @@ impl RegionLoader {
                 Error::pd("BatchScanRegions", why)
             };
             // The region may have been invalidated since, because its store is lost.
-            let cause = region.loss().unwrap_or_else(unusable);
+            let cause = region.outage_cause().unwrap_or_else(unusable);
             call.back_off(BackoffKind::RegionMiss, cause).await?;
             found = self.lookup(at, call.now());
             if contains_key && matches!(found, Lookup::Miss(_)) {
@@ -243,7 +256,8 @@ impl RegionLoader {
         RegionLoadId::Part(query.clone())
     }
 
-    /// Reloads a region in the background. It stays in use until then, so no request waits for PD.
+    /// Reloads a region in the background. The cached region stays in use until the reload ends, so
+    /// no request waits for PD.
     fn reload_later(self: &Arc<Self>, io: &Io<'_>, query: RegionQuery, region: &Arc<CachedRegion>) {
         let Some(counted) = self.reloads.try_increment(RELOADS_MAX) else {
             // A later lookup tries again.
@@ -256,7 +270,11 @@ impl RegionLoader {
             let deadline = io.now() + grace_period(&regions.call_options.config);
             let call = Call::new(&io, &regions.call_options, budget::LOCATE_MS);
             let mut call = call.with_deadline(Some(deadline));
-            if regions.load_now(&mut call, &query, false).await.is_err() {
+            if regions
+                .load_from_leader(&mut call, &query, KEEP_OLD_VALID)
+                .await
+                .is_err()
+            {
                 old.set_flag(Flag::DelayedPending);
             }
         });
@@ -277,7 +295,7 @@ impl RegionLoader {
     ) -> Result<Arc<CachedRegion>> {
         if !call.may_back_off() {
             // A shared load would retry.
-            return boxed(self.load_now(call, &query, true)).await;
+            return boxed(self.load_from_leader(call, &query, INVALIDATE_OLD)).await;
         }
         let io = call.io();
         let join = || {
@@ -315,26 +333,24 @@ impl RegionLoader {
                 {
                     return Ok(region);
                 }
-                regions.load_now(&mut call, &query, true).await
+                regions
+                    .load_from_leader(&mut call, &query, INVALIDATE_OLD)
+                    .await
             })
     }
 
-    async fn load_now(
+    async fn load_from_leader(
         self: &Arc<Self>,
         call: &mut Call<'_>,
         query: &RegionQuery,
-        invalidate_old: bool,
+        mode: InsertMode,
     ) -> Result<Arc<CachedRegion>> {
-        let mode = InsertMode {
-            invalidate_old,
-            from_pd_leader: true,
-        };
         loop {
             let found = match query {
                 RegionQuery::Holding(key) => self.pd.region_by_key(call, key, false).await?,
                 RegionQuery::WithBuckets(key) => {
                     let mut found = self.pd.region_by_key(call, key, true).await?;
-                    // An empty value records that PD has none.
+                    // An empty value records that PD has no buckets.
                     found.buckets.get_or_insert_default();
                     found
                 }
@@ -368,7 +384,7 @@ impl RegionLoader {
         }
     }
 
-    /// Caches a region that PD has returned.
+    /// Caches a region that PD has returned. Also resolves its stores, and sweeps the cache.
     pub(super) async fn insert(
         &self,
         call: &Call<'_>,
@@ -458,8 +474,8 @@ impl RegionLoader {
         drop(self.start_load(io, RegionLoadId::Part(query.clone()), query));
     }
 
-    /// The region that holds a key, with its buckets if PD knows any. Requests need none, so most
-    /// regions are cached without.
+    /// The region that holds a key, with its buckets if PD knows any. Requests need no buckets, so
+    /// most regions are cached without them.
     pub(crate) async fn locate_with_buckets(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -489,7 +505,7 @@ impl RegionLoader {
             Lookup::Reload(region) => {
                 call.note(RoutingMeasure::Load {
                     by: "ByID",
-                    reason: RELOAD,
+                    reason: RELOAD_REASON,
                 });
                 let query = RegionQuery::Holding(region.start().clone());
                 self.reload_later(call.io(), query, &region);
@@ -524,10 +540,7 @@ impl RegionLoader {
             }
             return Ok(None);
         };
-        let mode = InsertMode {
-            invalidate_old: false,
-            from_pd_leader: true,
-        };
+        let mode = KEEP_OLD_VALID;
         Ok(Some(self.insert(call, found, mode).await?.region().clone()))
     }
 
@@ -681,15 +694,13 @@ impl RegionLoader {
         self.cache_page(call, found).await
     }
 
+    /// Caches regions that PD has listed. Also resolves their stores, and sweeps the cache.
     pub(super) async fn cache_page(
         &self,
         call: &Call<'_>,
         found: Vec<RegionData>,
     ) -> Result<RegionPage> {
-        let mode = InsertMode {
-            invalidate_old: false,
-            from_pd_leader: true,
-        };
+        let mode = KEEP_OLD_VALID;
         let end = found.last().and_then(|data| data.range.end()).cloned();
         self.resolve_stores(call, &found).await?;
         let mut regions = Vec::new();
@@ -759,7 +770,8 @@ fn note_lookup(call: &Call<'_>, operation: &'static str, began: Instant, is_ok: 
     });
 }
 
-/// Counts a response of PD that is older than the cache. `buckets` is the version in it.
+/// Counts a response of PD that is older than the cache. `buckets` is the bucket version in the
+/// response.
 fn note_inserted(call: &Call<'_>, inserted: &Inserted, buckets: Option<u64>) {
     let cached = || inserted.region().buckets().map_or(0, |it| it.version());
     if matches!(inserted, Inserted::Stale(_)) {

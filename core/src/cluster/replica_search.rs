@@ -20,8 +20,8 @@ use crate::task::sleep;
 
 /// The time for which the regions of a round are collected.
 const INTERVAL: Duration = Duration::from_secs(20);
-/// The most regions in a round, which limits it to 64 requests. Others are left out until they
-/// are read while a round has room.
+/// The most regions in a round, which limits the round to 64 requests. Further regions are left out
+/// until they are read while a round has room.
 const REGIONS_MAX: usize = 64 * PAGE;
 
 /// The regions of the next round. The first region that is added schedules the round.

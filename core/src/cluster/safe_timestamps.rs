@@ -75,7 +75,8 @@ struct ClusterMinimumQuery {
 #[derive(Clone, Debug, PartialEq)]
 struct StoreSafeTs {
     zone: Option<String>,
-    /// Zero if no replica has one. An error if the store has never responded.
+    /// Zero if no replica on the store has a safe timestamp. An error if the store has never
+    /// responded.
     safe_ts: Result<Timestamp>,
 }
 
@@ -103,7 +104,7 @@ impl SafeTimestamps {
     ///
     /// # Errors
     ///
-    /// One of them has never responded, or there is none.
+    /// One of these stores has never responded, or there is no such store.
     async fn minimum(self: &Arc<Self>, call: &Call<'_>, zone: Option<&str>) -> Result<Timestamp> {
         let mut call = call.step(budget::READ_MS);
         loop {
@@ -126,14 +127,14 @@ impl SafeTimestamps {
         if zone.is_some() || !self.call_options.config.oracle.safe_timestamps_from_pd {
             return self.minimum_of_stores(call, zone).await;
         }
-        let of_stores = if self.refresh_cluster(call).await {
+        let stores_minimum = if self.refresh_cluster(call).await {
             Ok(Timestamp::ZERO)
         } else {
             self.minimum_of_stores(call, None).await
         };
         // A change of the source must not lower the result.
         let mut cache = self.cache.lock();
-        let minimum = newest(cache.cluster_minimum.map(Ok), of_stores)?;
+        let minimum = newest(cache.cluster_minimum.map(Ok), stores_minimum)?;
         cache.cluster_minimum = Some(minimum);
         Ok(minimum)
     }
@@ -197,7 +198,7 @@ impl SafeTimestamps {
         {
             let cause = || {
                 let store = self.cache.lock().in_flight.first().cloned();
-                store.map_or_else(|| self.pd.loss(), |store| store.timeout_error())
+                store.map_or_else(|| self.pd.outage_cause(), |store| store.timeout_error())
             };
             let join = || {
                 let refresh = self.start_refresh(call.io());
@@ -292,7 +293,8 @@ impl SafeTimestamps {
         self.stores.table.get_or_add(listed.id)
     }
 
-    /// Queries a store. If it is too slow, another request gives it more time in the background.
+    /// Queries a store. If the request times out, a second request with a longer timeout is sent in
+    /// the background.
     async fn query_briefly(
         self: &Arc<Self>,
         io: &Io<'_>,
@@ -357,8 +359,9 @@ impl SafeTimestamps {
 impl Cluster {
     /// The safe timestamp of a zone, or of all stores.
     ///
-    /// While stale reads are in use, it is refreshed in the background, and calls do not wait for
-    /// that. A program that only watches it gets a newer value by waiting.
+    /// While stale reads are in use, the safe timestamp is refreshed in the background, and calls
+    /// do not wait for the refresh. Without stale reads, a call waits for the refresh of an expired
+    /// value, and so gets a newer one.
     pub(crate) async fn safe_timestamp(
         self: &Arc<Self>,
         call: &Call<'_>,

@@ -22,7 +22,7 @@ use crate::wire::{Command, Response};
 
 /// Returns the stores that still sent heartbeats at the time of the newest heartbeat; PD counts
 /// others as disconnected.
-pub(crate) fn with_heartbeat(listed: &[metapb::Store]) -> impl Iterator<Item = u64> + '_ {
+pub(crate) fn connected_store_ids(listed: &[metapb::Store]) -> impl Iterator<Item = u64> + '_ {
     let newest = listed.iter().map(|store| store.last_heartbeat).max();
     let oldest = newest.unwrap_or(0).saturating_sub(DISCONNECTED_NANOS);
     let connected = move |store: &&metapb::Store| store.last_heartbeat >= oldest;
@@ -119,7 +119,7 @@ impl StoreMonitor {
             let load = self.resolve_one(call.io(), id);
             let last_cause = self.loads.last_cause(&id);
             (load, move || {
-                last_cause.get().unwrap_or_else(|| self.pd.loss())
+                last_cause.get().unwrap_or_else(|| self.pd.outage_cause())
             })
         };
         call.wait_for_lookup(Why::Response, join).await
@@ -127,11 +127,13 @@ impl StoreMonitor {
 
     /// The cause for a call whose deadline has passed while it waited for PD, perhaps for stores.
     pub(super) fn load_failure(&self) -> Error {
-        self.loads.any_cause().unwrap_or_else(|| self.pd.loss())
+        self.loads
+            .any_cause()
+            .unwrap_or_else(|| self.pd.outage_cause())
     }
 
-    /// Lists all stores. Known ones that are not listed are resolved one by one, since only that
-    /// confirms their removal.
+    /// Lists all stores. If a known store is not listed, it is resolved in the background, since
+    /// only a request for that store confirms its removal.
     pub(crate) async fn list(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Vec<metapb::Store>> {
         let listed = self.pd.stores(call).await?;
         let missing = self.table.update(&listed);
@@ -146,7 +148,7 @@ impl StoreMonitor {
         }
         let state = |store: &Arc<StoreEntry>| {
             Some(StoreReading {
-                is_slow: store.health().seems_slow(io.now()),
+                is_slow: store.health().is_slow_by_client_signals(io.now()),
                 slow_score: store.health().slow_score(),
                 id: store.id(),
                 address: store.address()?,

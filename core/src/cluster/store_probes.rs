@@ -12,13 +12,15 @@ use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb::GetHealthFeedbackRequest;
 use tikv_proto::metapb;
 
-use super::store_monitor::{ProbeKind, ReadTest, StartedReadTest, StoreMonitor, with_heartbeat};
+use super::store_monitor::{
+    ProbeKind, ReadTest, StartedReadTest, StoreMonitor, connected_store_ids,
+};
 use crate::backoff::{Service, budget};
 use crate::base::{Instant, Result, TransportError, Why, boxed, earliest};
 use crate::call::Call;
 use crate::driver::{Io, Rpc};
 use crate::health::{
-    self, AvoidReason, AvoidanceChange, LONG_CHECK_FACTOR, NeededProbe, Probed, Signal,
+    self, AvoidReason, AvoidanceChange, LONG_CHECK_FACTOR, LivenessChange, NeededProbe, Signal,
 };
 use crate::pd::BRIEF_PD_TIMEOUT;
 use crate::routing::{Liveness, ResolveState, StoreEntry};
@@ -34,7 +36,7 @@ const PROBE_DELAY_MIN: Duration = Duration::from_millis(100);
 const PROBE_DELAY_NEEDED: Duration = Duration::from_secs(1);
 /// The longest delay while the client is in use.
 const PROBE_DELAY_IN_USE: Duration = Duration::from_secs(10);
-/// The longest delay.
+/// The longest delay between probes, which only an idle client reaches.
 const PROBE_DELAY_MAX: Duration = Duration::from_secs(60);
 /// The least interval between the tests that late reads cause at one store.
 const READ_TEST_INTERVAL: Duration = Duration::from_secs(1);
@@ -54,10 +56,14 @@ fn next_delay(last: Duration, outage: Duration) -> Duration {
 }
 
 impl StoreMonitor {
-    /// Probes an unreachable store that a request needs, unless that has just been done. A call
-    /// without retries waits for the result if the last one is old, or it would fail although the
-    /// store has recovered long ago.
-    pub(crate) async fn probe_needed(self: &Arc<Self>, call: &Call<'_>, store: &Arc<StoreEntry>) {
+    /// Probes an unreachable store that a request needs, unless that has just been done. If the
+    /// last probe is old, a call without retries waits for the new result. Otherwise the call would
+    /// fail although the store has recovered long ago.
+    pub(crate) async fn probe_for_request(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        store: &Arc<StoreEntry>,
+    ) {
         let Some(due) = store.claim_probe(call.now(), PROBE_DELAY_NEEDED) else {
             return;
         };
@@ -83,8 +89,8 @@ impl StoreMonitor {
         }
     }
 
-    /// Probes a lost store that a replica names as its new leader, and waits briefly for the result.
-    /// It has probably restarted, and the next regular probe may be a second away.
+    /// Probes a lost store that a replica names as its new leader, and waits briefly for the
+    /// result. The store has probably restarted, and the next regular probe may be a second away.
     pub(crate) async fn probe_new_leader(
         self: &Arc<Self>,
         call: &Call<'_>,
@@ -104,14 +110,14 @@ impl StoreMonitor {
     /// latencies, slow scores and the passing of time have caused.
     pub(super) fn compare_health(self: &Arc<Self>, io: &Io<'_>) {
         let stores = self.table.all();
-        health::compare(stores.iter().map(|store| store.health()), io.now());
+        health::end_latency_round(stores.iter().map(|store| store.health()), io.now());
         for store in &stores {
             self.report_avoidance(io, store);
         }
     }
 
     /// Probes the stores that are not healthy and had no probe lately, in the background.
-    pub(super) fn probe_unused(self: &Arc<Self>, io: &Io<'_>) {
+    pub(super) fn probe_unhealthy(self: &Arc<Self>, io: &Io<'_>) {
         for store in self.table.all() {
             if store.health().needed_probe(io.now()) == Some(NeededProbe::Feedback)
                 || store.claim_probe(io.now(), PROBE_DELAY_IN_USE).is_some()
@@ -141,7 +147,7 @@ impl StoreMonitor {
         io: &Io<'_>,
         listed: &[metapb::Store],
     ) {
-        let connected: BTreeSet<u64> = with_heartbeat(listed).collect();
+        let connected: BTreeSet<u64> = connected_store_ids(listed).collect();
         let silent = listed.iter().filter(|store| !connected.contains(&store.id));
         let silent = silent.map(|store| self.table.get_or_add(store.id));
         let unwatched: Vec<_> = silent
@@ -189,8 +195,8 @@ impl StoreMonitor {
         }
     }
 
-    /// Sends a store a health check. Requests that fail at the same time share one. It continues if
-    /// the future is dropped.
+    /// Sends a store a health check. Requests that fail at the same time share one check. The check
+    /// continues if the future is dropped.
     pub(crate) fn probe(
         self: &Arc<Self>,
         io: &Io<'_>,
@@ -240,7 +246,7 @@ impl StoreMonitor {
     }
 
     /// Tests whether a store serves reads, once the last test is long enough ago. Concurrent
-    /// callers share the test. It continues if the future is dropped.
+    /// callers share the test. The test continues if the future is dropped.
     pub(crate) fn test_reads(
         self: &Arc<Self>,
         io: &Io<'_>,
@@ -340,16 +346,16 @@ impl StoreMonitor {
         let id = store.id();
         let has_failed_test = matches!(signal, Signal::TestFailed);
         let change = store.health().on(signal, io.now());
-        if has_failed_test || change != Probed::Unchanged {
+        if has_failed_test || change != LivenessChange::Unchanged {
             watch(Arc::downgrade(self), io, store.clone());
         }
         match change {
-            Probed::Unchanged => {}
-            Probed::Lost(cause) => {
+            LivenessChange::Unchanged => {}
+            LivenessChange::Lost(cause) => {
                 io.report(&Event::StoreUnreachable { store: id, cause });
                 self.pd.note_liveness(io, Some(id), true);
             }
-            Probed::Back(after) => {
+            LivenessChange::Back(after) => {
                 let address = store.address().unwrap_or_default();
                 io.report(&Event::StoreReachable {
                     store: id,

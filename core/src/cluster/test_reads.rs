@@ -24,8 +24,9 @@ use crate::wire::{Command, RegionResponse};
 /// The request source of test reads. It distinguishes them from the application's requests in
 /// TiKV's metrics.
 const SOURCE: &str = "route_check";
-/// Long enough for a slow new leader. A longer time than `grpc.keepalive_timeout` would delay the
-/// replacement of a dead stream, which waits for the deadlines of its requests.
+/// The timeout of a test read, long enough for a slow new leader. A longer time than
+/// `grpc.keepalive_timeout` would delay the replacement of a dead stream, which waits for the
+/// deadlines of its requests.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// The number of replicas that are queried at first, so that one of them may hang.
 const REPLICAS_QUERIED: usize = 2;
@@ -41,6 +42,14 @@ pub(super) enum FoundLeader {
     Named(usize),
     /// The peer with this index has served a read as the leader.
     Confirmed(usize),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TestReadKind {
+    /// Only the leader serves the read.
+    Leader,
+    /// Any replica serves the read.
+    Replica,
 }
 
 impl StoreMonitor {
@@ -87,7 +96,10 @@ impl StoreMonitor {
         region: &CachedRegion,
         index: usize,
     ) -> FoundLeader {
-        match self.test_read(io, region, index, false).await {
+        match self
+            .test_read(io, region, index, TestReadKind::Leader)
+            .await
+        {
             // A store checks that it leads before it checks the epoch.
             Some(Ok(()) | Err(RegionError::EpochNotMatch { .. })) => FoundLeader::Confirmed(index),
             Some(Err(RegionError::NotLeader { leader: Some(peer) })) => region
@@ -101,7 +113,7 @@ impl StoreMonitor {
     /// Whether a store exceeds the limit of a test, and also twice the time in which the other
     /// replicas respond. Without a leader, no replica can serve the read, so no store fails.
     pub(super) async fn fails_test(&self, io: &Io<'_>, test: &ReadTest) -> bool {
-        let own = self.test_read(io, &test.region, test.index, true);
+        let own = self.test_read(io, &test.region, test.index, TestReadKind::Replica);
         let others_are_faster = async {
             sleep(io, test.limit, Why::StoreProbe).await.ok()?;
             let queried_at = io.now();
@@ -119,7 +131,7 @@ impl StoreMonitor {
 
     /// Whether a store responds within the limit of a test.
     pub(super) async fn passes_test(&self, io: &Io<'_>, test: &ReadTest) -> bool {
-        let read = self.test_read(io, &test.region, test.index, true);
+        let read = self.test_read(io, &test.region, test.index, TestReadKind::Replica);
         let response = until(io, Some(io.now() + test.limit), Why::StoreProbe, read).await;
         matches!(response, Ok(Some(_)))
     }
@@ -130,18 +142,18 @@ impl StoreMonitor {
         io: &Io<'_>,
         region: &CachedRegion,
         index: usize,
-        replica_read: bool,
+        kind: TestReadKind,
     ) -> Option<Result<(), RegionError>> {
         let peer = &region.peers()[index];
         let endpoint = peer.store.endpoint()?;
-        let command = self.any_read(region);
+        let command = self.test_read_command(region);
         let context = RequestContext {
             attempt: AttemptContext {
                 region_id: region.id(),
                 region_epoch: Some(region.ver_id().epoch()),
                 peer: Some(peer.peer),
                 cluster_id: self.pd.cluster_id(),
-                replica_read,
+                replica_read: kind == TestReadKind::Replica,
                 request_source: SOURCE.to_owned(),
                 ..Default::default()
             },
@@ -155,7 +167,7 @@ impl StoreMonitor {
     }
 
     /// A read of a key of the region that the stores accept from this client.
-    fn any_read(&self, region: &CachedRegion) -> Command {
+    fn test_read_command(&self, region: &CachedRegion) -> Command {
         let codec = self.pd.codec();
         // Without a keyspace, a store with API v2 refuses all keys but TiDB's, which begin with one
         // of these letters. It does so before it checks whether it leads.

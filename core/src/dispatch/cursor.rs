@@ -22,7 +22,7 @@ pub(crate) struct ScanCursor {
     /// Whether the whole range has been read.
     pub(crate) done: bool,
     pub(crate) listing: RegionListing,
-    /// Kept from page to page, or each would begin with a request that times out.
+    /// Kept from page to page, or each page would begin with a request that times out.
     pub(crate) row_limit: RowLimit,
 }
 
@@ -68,7 +68,7 @@ impl ScanCursor {
         if self.listing.is_due()
             && self
                 .lookup_key()
-                .is_some_and(|at| regions.is_unknown(at, call.now()))
+                .is_some_and(|at| regions.is_missing_or_expired(at, call.now()))
             && !cluster.background.is_closed()
         {
             let options = call.options().for_one_attempt();
@@ -90,7 +90,7 @@ impl ScanCursor {
         other.rest.end().is_none_or(|other_end| end < other_end)
     }
 
-    /// The keys that it has passed since it was `before`.
+    /// The keys that the scan has passed since its cursor was `before`.
     pub(crate) fn covered_since(&self, before: &ScanCursor) -> KeyRange {
         let start = before.rest.start().clone();
         let end = before.rest.end().cloned();

@@ -7,9 +7,9 @@
 //!           └──CheckFailed──► Lost ──────────CheckPassed──┘
 //! ```
 //!
-//! Each line begins and ends independently of the others, since a store that passes its health
-//! check again may still serve no reads. The state is that of the lowest line that applies. A slow
-//! score or a high latency acts as `Marked`.
+//! The condition on each line of the diagram begins and ends independently of the others, since a
+//! store that passes its health check again may still serve no reads. The state is that of the
+//! lowest line that applies. A slow score or a high latency acts as `Marked`.
 //!
 //! | state | requests to the leader | reads that any replica can serve | probe |
 //! |---|---|---|---|
@@ -57,13 +57,14 @@ pub(crate) enum AccessKind {
 pub(crate) enum Signal {
     /// A request to a leader, sent at this time, has got no useful response.
     Missed(AccessKind, Instant),
-    /// A request to a leader, sent at this time, was served, or has not had the time for that.
+    /// A request to a leader, sent at this time, was served, or has had too little time to be
+    /// served.
     Served(AccessKind, Instant),
     /// The store counts as slow for a short time.
     Marked(AvoidReason),
     /// The store has reported its slow score, from 1 to 100.
     Score(u8),
-    /// The mean time of its reads in a round, and the median of those of all stores.
+    /// The mean time of the store's reads in a round, and the median of the means of all stores.
     Latency {
         mean: Duration,
         typical: Option<Duration>,
@@ -87,9 +88,10 @@ pub(crate) enum Signal {
 
 /// The change of liveness that a signal has caused.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Probed {
+pub(crate) enum LivenessChange {
     Unchanged,
-    /// The store became unreachable with this error. The caller must watch it until it recovers.
+    /// The store became unreachable with this error. The caller must watch the store until it
+    /// recovers.
     Lost(Error),
     /// The store is reachable again after an outage of this duration.
     Back(Duration),
@@ -99,7 +101,7 @@ pub(crate) enum Probed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AvoidanceChange {
     Began(AvoidReason),
-    /// It has lasted for this time.
+    /// The avoidance has lasted for this time.
     Ended(Duration),
 }
 
@@ -114,9 +116,9 @@ pub(crate) enum NeededProbe {
 /// A probe of a lost or unresponsive store that the caller must start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DueProbe {
-    /// The time since the previous one.
+    /// The time since the previous probe.
     pub(crate) after: Duration,
-    /// Its number in this state, from 1.
+    /// The number of the probe in the store's current state, from 1.
     pub(crate) number: u32,
 }
 
@@ -127,7 +129,7 @@ pub(super) struct HealthMachine {
     pub(super) slowness: SlownessSignals,
     pub(super) is_unresponsive: bool,
     /// Set if the last health check has failed.
-    pub(super) loss: Option<StoreLoss>,
+    pub(super) outage: Option<StoreOutage>,
     /// Set in the states `Unresponsive` and `Lost`.
     watch: Option<ProbeTimes>,
     passed_check: Option<PassedCheck>,
@@ -136,7 +138,7 @@ pub(super) struct HealthMachine {
 
 /// The result of a failed health check.
 #[derive(Debug)]
-pub(super) struct StoreLoss {
+pub(super) struct StoreOutage {
     pub(super) liveness: Liveness,
     pub(super) cause: Error,
 }
@@ -165,7 +167,7 @@ struct PassedCheck {
 
 impl HealthMachine {
     pub(super) fn state(&self, now: Instant) -> State {
-        if self.loss.is_some() {
+        if self.outage.is_some() {
             State::Lost
         } else if self.is_unresponsive {
             State::Unresponsive
@@ -178,12 +180,12 @@ impl HealthMachine {
         }
     }
 
-    pub(super) fn on(&mut self, signal: Signal, now: Instant) -> Probed {
+    pub(super) fn on(&mut self, signal: Signal, now: Instant) -> LivenessChange {
         let before = self.state(now);
         self.record(signal, now);
         let after = self.state(now);
         if after == before {
-            return Probed::Unchanged;
+            return LivenessChange::Unchanged;
         }
 
         let lasted = self
@@ -195,10 +197,10 @@ impl HealthMachine {
             probes: 0,
         };
         self.watch = matches!(after, State::Unresponsive | State::Lost).then_some(times);
-        match &self.loss {
-            Some(loss) => Probed::Lost(loss.cause.clone()),
-            None if before == State::Lost => Probed::Back(lasted),
-            None => Probed::Unchanged,
+        match &self.outage {
+            Some(outage) => LivenessChange::Lost(outage.cause.clone()),
+            None if before == State::Lost => LivenessChange::Back(lasted),
+            None => LivenessChange::Unchanged,
         }
     }
 
@@ -214,8 +216,8 @@ impl HealthMachine {
             }
             Signal::Marked(reason) => self.slowness.mark(reason, now),
             Signal::Score(score) => self.slowness.on_slow_score(score, now),
-            Signal::Latency { mean, typical } => self.slowness.on_round(mean, typical, now),
-            Signal::Feedback(elapsed) => self.slowness.on_probe(elapsed, now),
+            Signal::Latency { mean, typical } => self.slowness.on_latency_round(mean, typical, now),
+            Signal::Feedback(elapsed) => self.slowness.on_feedback(elapsed, now),
             Signal::TestFailed => self.is_unresponsive = true,
             Signal::TestPassed => self.is_unresponsive = false,
             // Checks with different timeouts overlap, and a slow store passes only the long one.
@@ -226,18 +228,18 @@ impl HealthMachine {
             } => {
                 debug_assert_ne!(found, Liveness::Reachable);
                 if self.passed_check.is_none_or(|passed| passed.ended <= began) {
-                    self.loss = Some(StoreLoss {
+                    self.outage = Some(StoreOutage {
                         liveness: found,
                         cause,
                     });
                 }
             }
             Signal::CheckPassed { began } => {
-                self.loss = None;
+                self.outage = None;
                 self.passed_check = Some(PassedCheck { began, ended: now });
             }
             Signal::Rejoined => {
-                self.loss = None;
+                self.outage = None;
                 self.is_unresponsive = false;
             }
         }
@@ -291,7 +293,7 @@ impl HealthMachine {
             State::Lost => return None,
             State::Unresponsive => Some(AvoidReason::Unresponsive),
             State::Slow => self.slowness.reason(now),
-            // Its mark has expired, but nothing has shown a recovery.
+            // The store's slow mark has expired, but nothing has shown a recovery.
             State::Suspected => return None,
             State::Healthy => None,
         };

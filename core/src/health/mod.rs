@@ -26,7 +26,7 @@ pub use machine::Liveness;
 #[cfg(test)]
 use machine::State;
 pub(crate) use machine::{
-    AccessKind, AvoidanceChange, DueProbe, LONG_CHECK_FACTOR, NeededProbe, Probed, Signal,
+    AccessKind, AvoidanceChange, DueProbe, LONG_CHECK_FACTOR, LivenessChange, NeededProbe, Signal,
 };
 pub(crate) use slowness::AvoidReason;
 
@@ -37,12 +37,12 @@ pub(crate) struct StoreHealth {
     copy: StateCopy,
     /// The number of reads in this round that could have gone to another store.
     reads: AtomicU64,
-    /// Their total duration.
+    /// The total duration of those reads.
     reads_us: AtomicU64,
     /// The shortest time in which the store has served such a read, in microseconds; 0 before the
     /// first.
     fastest_us: AtomicU64,
-    /// Milliseconds on the driver's clock at which it last responded to unattended work.
+    /// Milliseconds on the driver's clock at which the store last responded to unattended work.
     unattended_ms: AtomicU64,
 }
 
@@ -52,21 +52,21 @@ struct StateCopy {
     liveness: AtomicU8,
     is_unresponsive: AtomicBool,
     is_suspected: [AtomicBool; 2],
-    /// Nanoseconds on the driver's clock until which it counts as slow.
+    /// Nanoseconds on the driver's clock until which the store counts as slow.
     slow_until: AtomicU64,
 }
 
 impl StoreHealth {
     /// Records an observation.
-    pub(crate) fn on(&self, signal: Signal, now: Instant) -> Probed {
+    pub(crate) fn on(&self, signal: Signal, now: Instant) -> LivenessChange {
         let mut machine = self.machine.lock();
         let change = machine.on(signal, now);
 
         let copy = &self.copy;
         let liveness = machine
-            .loss
+            .outage
             .as_ref()
-            .map_or(Liveness::Reachable, |loss| loss.liveness);
+            .map_or(Liveness::Reachable, |outage| outage.liveness);
         copy.liveness.store(liveness as u8, Ordering::Release);
         copy.is_unresponsive
             .store(machine.is_unresponsive, Ordering::Relaxed);
@@ -112,9 +112,9 @@ impl StoreHealth {
     }
 
     /// The cause of the store's outage, if it is not reachable.
-    pub(crate) fn loss(&self) -> Option<Error> {
+    pub(crate) fn outage_cause(&self) -> Option<Error> {
         let machine = self.machine.lock();
-        machine.loss.as_ref().map(|loss| loss.cause.clone())
+        machine.outage.as_ref().map(|outage| outage.cause.clone())
     }
 
     /// The last slow score that the store has reported.
@@ -123,9 +123,9 @@ impl StoreHealth {
     }
 
     /// Whether the client's own signals mark the store as slow, whatever its score.
-    pub(crate) fn seems_slow(&self, now: Instant) -> bool {
+    pub(crate) fn is_slow_by_client_signals(&self, now: Instant) -> bool {
         let machine = self.machine.lock();
-        machine.is_unresponsive || machine.slowness.seems_slow(now)
+        machine.is_unresponsive || machine.slowness.is_slow_by_client_signals(now)
     }
 
     /// The request that can show the store's recovery, if its state needs one.
@@ -133,24 +133,25 @@ impl StoreHealth {
         self.machine.lock().needed_probe(now)
     }
 
-    /// The start of its state, if the store is unresponsive or lost.
+    /// If the store is unresponsive or lost, the time at which that state began.
     pub(crate) fn watched_since(&self) -> Option<Instant> {
         self.machine.lock().watched_since()
     }
 
-    /// Records the start of a probe, if the store is unresponsive or lost, and had none within
+    /// Records the start of a probe, if the store is unresponsive or lost, and had no probe within
     /// `gap`.
     pub(crate) fn claim_probe(&self, now: Instant, gap: Duration) -> Option<DueProbe> {
         self.machine.lock().claim_probe(now, gap)
     }
 
-    /// The timeout of a health check. It exceeds the `usual` one if the store has lately needed
-    /// more.
+    /// The timeout of a health check. If the store was slow to pass a recent check, the timeout
+    /// exceeds `usual`.
     pub(crate) fn check_timeout(&self, usual: Duration, now: Instant) -> Duration {
         self.machine.lock().check_timeout(usual, now)
     }
 
-    /// Returns the change since the last call. The caller must report it.
+    /// Returns the change in the store's avoidance since the last call. The caller must report the
+    /// change.
     pub(crate) fn take_change(&self, now: Instant) -> Option<AvoidanceChange> {
         self.machine.lock().take_change(now)
     }
@@ -176,8 +177,8 @@ impl StoreHealth {
         self.reads_us.fetch_add(us, Ordering::Relaxed);
     }
 
-    /// Records that the store has served such a read. A race may lose a value, which a later read
-    /// repairs.
+    /// Records that the store has served a read that could have gone to another store. A race may
+    /// lose a value, which a later read repairs.
     pub(crate) fn on_read_served(&self, elapsed: Duration) {
         let us = u64::try_from(elapsed.as_micros())
             .unwrap_or(u64::MAX)
@@ -188,23 +189,25 @@ impl StoreHealth {
         }
     }
 
-    /// The shortest time in which the store has served such a read; zero before the first.
+    /// The shortest time passed to [`on_read_served`](Self::on_read_served); zero before the first
+    /// read.
     pub(crate) fn fastest_read(&self) -> Duration {
         Duration::from_micros(self.fastest_us.load(Ordering::Relaxed))
     }
 
     /// The mean time of this round's reads, if there were enough of them. Begins a new round.
-    fn take_mean(&self) -> Option<Duration> {
+    fn take_mean_latency(&self) -> Option<Duration> {
         let reads = self.reads.swap(0, Ordering::Relaxed);
         let us = self.reads_us.swap(0, Ordering::Relaxed);
         (reads >= READS_MIN).then(|| Duration::from_micros(us / reads))
     }
 }
 
-/// Ends a round: compares the mean read latencies of the stores.
-pub(crate) fn compare<'a>(stores: impl Iterator<Item = &'a StoreHealth>, now: Instant) {
+/// Compares the mean read latencies of the stores, marks the slow stores, and resets the read
+/// counters for the next round.
+pub(crate) fn end_latency_round<'a>(stores: impl Iterator<Item = &'a StoreHealth>, now: Instant) {
     let means: Vec<_> = stores
-        .filter_map(|store| Some((store, store.take_mean()?)))
+        .filter_map(|store| Some((store, store.take_mean_latency()?)))
         .collect();
     let typical = slowness::median(means.iter().map(|(_, mean)| *mean).collect());
     for (store, mean) in means {

@@ -17,7 +17,7 @@ use crate::base::Instant;
 /// The reason for which reads avoid a store that passes its health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AvoidReason {
-    /// It has failed a health check lately.
+    /// The store has failed a health check lately.
     Failed,
     Busy,
     /// Another store has taken over a region while a request had no response.
@@ -50,8 +50,8 @@ impl AvoidReason {
     }
 }
 
-/// The median of several stores; the lower one of two, so that at least half of the stores are not
-/// slow.
+/// The median of the stores' mean latencies; `None` for fewer than two stores. Of two middle values
+/// the lower one is used, so that at least half of the stores are not slow.
 pub(super) fn median(mut means: Vec<Duration>) -> Option<Duration> {
     means.sort_unstable();
     (means.len() > 1).then(|| means[(means.len() - 1) / 2])
@@ -62,11 +62,11 @@ pub(super) fn median(mut means: Vec<Duration>) -> Option<Duration> {
 pub(super) struct SlownessSignals {
     marked_until: Instant,
     marked_for: Option<AvoidReason>,
-    /// The time until which it counts as slow because of its read latency.
+    /// The time until which the store counts as slow because of its read latency.
     late_until: Instant,
-    /// The latency threshold that it last exceeded.
+    /// The latency threshold that the store last exceeded.
     late_threshold: Duration,
-    /// Its read latency in rounds below the threshold.
+    /// The store's read latency in rounds below the threshold.
     usual: Option<Duration>,
     score: Option<ScoreReport>,
 }
@@ -85,7 +85,8 @@ impl SlownessSignals {
             .max(self.score_until())
     }
 
-    /// The signal that applies `now`. Of several, it is the one that usually lasts longest.
+    /// The signal that applies `now`. If several apply, returns the signal that usually lasts
+    /// longest.
     pub(super) fn reason(&self, now: Instant) -> Option<AvoidReason> {
         if now < self.score_until() {
             return Some(AvoidReason::SlowScore);
@@ -100,7 +101,7 @@ impl SlownessSignals {
     }
 
     /// Whether the client's own signals mark the store as slow, whatever its score.
-    pub(super) fn seems_slow(&self, now: Instant) -> bool {
+    pub(super) fn is_slow_by_client_signals(&self, now: Instant) -> bool {
         now < self.marked_until.max(self.late_until)
     }
 
@@ -143,7 +144,12 @@ impl SlownessSignals {
         self.score = Some(ScoreReport { score, at: now });
     }
 
-    pub(super) fn on_round(&mut self, mean: Duration, typical: Option<Duration>, now: Instant) {
+    pub(super) fn on_latency_round(
+        &mut self,
+        mean: Duration,
+        typical: Option<Duration>,
+        now: Instant,
+    ) {
         let late_threshold = match typical.or(self.usual) {
             Some(typical) => (typical * LATE_FACTOR).max(typical + LATE_MIN),
             None => LATE_ALWAYS,
@@ -156,7 +162,7 @@ impl SlownessSignals {
         }
     }
 
-    pub(super) fn on_probe(&mut self, elapsed: Duration, now: Instant) {
+    pub(super) fn on_feedback(&mut self, elapsed: Duration, now: Instant) {
         if now < self.late_until && elapsed >= self.late_threshold {
             self.late_until = now + LATE_MARK;
         }

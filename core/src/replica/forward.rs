@@ -24,7 +24,7 @@ impl Selector<'_> {
     pub(super) fn proxy_or_give_up(&self, now: Instant) -> Option<usize> {
         let known = self.region.proxy_index();
         let mut indexes = known.into_iter().chain(0..self.replicas.len());
-        let proxy = indexes.find(|index| self.is_proxy(*index));
+        let proxy = indexes.find(|index| self.can_be_proxy(*index));
         if proxy.is_none() {
             self.fail_store(self.region.leader_index(), now);
             self.region.invalidate(InvalidReason::Other, now);
@@ -32,11 +32,11 @@ impl Selector<'_> {
         proxy
     }
 
-    fn is_proxy(&self, index: usize) -> bool {
+    fn can_be_proxy(&self, index: usize) -> bool {
         index != self.region.leader_index()
             && self.replicas[index].attempts == 0
             && self.region.peers()[index].store.liveness() == Liveness::Reachable
-            && !self.is_stale(index)
+            && !self.has_failed_store(index)
     }
 
     /// Whether the failed attempt went directly to the leader, and the next one can be forwarded.

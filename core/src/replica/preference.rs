@@ -27,13 +27,13 @@ impl SelectorOptions<'_> {
         }
         let needs_learner = self.read_type == ReplicaRead::Learner;
         !live.any(|(_, peer)| {
-            self.matches(&peer.store)
+            self.prefers_store(&peer.store)
                 && (!needs_learner || peer.peer.role() == metapb::PeerRole::Learner)
         })
     }
 
     /// Whether a store has the preferred labels, and one of the preferred ids.
-    pub(super) fn matches(&self, store: &StoreEntry) -> bool {
+    pub(super) fn prefers_store(&self, store: &StoreEntry) -> bool {
         let ids = self.stores;
         store.has_labels(self.labels) && (ids.is_empty() || ids.contains(&store.id()))
     }

@@ -25,7 +25,7 @@ pub enum ReplicaRead {
     Follower,
     /// Any replica. Without labels, requests are spread over all of them.
     Mixed,
-    /// A learner, which has no vote; any other replica if there is none.
+    /// A learner, which has no vote; any other replica if the region has no learner.
     Learner,
     /// The leader, unless its store is slow or lacks the labels.
     PreferLeader,
@@ -89,7 +89,7 @@ pub(crate) struct ReadOptions {
     /// If there are any, only stores with these ids are preferred.
     pub(crate) stores: Vec<u64>,
     pub(crate) stale_read: bool,
-    /// Zero for none.
+    /// The estimated wait above which a replica counts as busy; zero for no threshold.
     pub(crate) busy_threshold: Duration,
     pub(crate) attempt_timeout: Option<Duration>,
     pub(crate) isolation: Isolation,
@@ -175,15 +175,16 @@ impl ReadOptions {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SelectorOptions<'a> {
     pub(crate) read_type: ReplicaRead,
-    /// Whether it is a read command. Only these are sent as replica reads.
+    /// Whether the request is a read command. Only read commands are sent as replica reads.
     pub(crate) is_read: bool,
-    /// Whether it is a stale read. Used with [`ReplicaRead::Mixed`].
+    /// Whether the request is a stale read. Used with [`ReplicaRead::Mixed`].
     pub(crate) stale_read: bool,
     /// Whether the caller set an attempt timeout, after which a read moves to another replica.
     pub(crate) has_attempt_timeout: bool,
-    /// Whether it carries the coprocessor tasks of several regions.
+    /// Whether the request carries the coprocessor tasks of several regions.
     pub(crate) is_batched: bool,
-    /// Whether only a leader may serve it. Followers are still tried, for their leader hints.
+    /// Whether only a leader may serve the request. Followers are still tried, for their leader
+    /// hints.
     pub(crate) leader_only: bool,
     /// Whether requests to an unreachable leader are forwarded through another store.
     pub(crate) forwarding: bool,
@@ -191,8 +192,8 @@ pub(crate) struct SelectorOptions<'a> {
     pub(crate) labels: &'a [Label],
     /// If there are any, only stores with these ids are preferred.
     pub(crate) stores: &'a [u64],
-    /// A leader read moves to a replica with a shorter estimated wait if the leader's exceeds this.
-    /// Zero disables it.
+    /// If the leader's estimated wait exceeds this threshold, a leader read moves to a replica with
+    /// a shorter wait. Zero disables the threshold.
     pub(crate) busy_threshold_ms: u32,
 }
 

@@ -9,14 +9,14 @@ pub(super) struct Candidate {
     pub(super) is_leader: bool,
     pub(super) is_learner: bool,
     /// Its store failed since the request began.
-    pub(super) is_stale: bool,
+    pub(super) has_failed_store: bool,
     /// Its store is unreachable.
     pub(super) is_lost: bool,
     /// Its store ignores test reads, or reports an unknown health.
     pub(super) is_out_of_service: bool,
     pub(super) is_slow: bool,
-    /// Its store has the preferred labels.
-    pub(super) matches: bool,
+    /// Its store has the preferred labels, and one of the preferred ids.
+    pub(super) is_on_preferred_store: bool,
     pub(super) attempts: u32,
     pub(super) data_not_ready: bool,
     pub(super) server_busy: bool,
@@ -57,7 +57,7 @@ impl Candidate {
         if !self.is_slow {
             score |= NOT_SLOW;
         }
-        if self.matches {
+        if self.is_on_preferred_store {
             score |= LABEL_MATCH;
         }
         if self.is_leader {
@@ -79,7 +79,7 @@ impl Candidate {
             1
         };
         let is_idle = |limit| !self.is_leader && self.estimated_wait <= limit && !self.server_busy;
-        !self.is_stale
+        !self.has_failed_store
             && !self.is_lost
             && self.attempts < attempts_max
             && criteria.idle_within.is_none_or(is_idle)
@@ -118,7 +118,7 @@ mod tests {
     fn fresh(is_leader: bool) -> Candidate {
         Candidate {
             is_leader,
-            matches: true,
+            is_on_preferred_store: true,
             ..Candidate::default()
         }
     }
@@ -142,7 +142,7 @@ mod tests {
         let leader = fresh(true);
         let follower = fresh(false);
         let slow = |candidate: Candidate| with(candidate, |it| it.is_slow = true);
-        let elsewhere = with(leader, |it| it.matches = false);
+        let elsewhere = with(leader, |it| it.is_on_preferred_store = false);
         let learner = with(follower, |it| it.is_learner = true);
         let plain = Criteria::default();
         let mixed = with(plain, |it| it.try_leader = true);
@@ -178,7 +178,7 @@ mod tests {
         // Slow stores. A slow follower is no candidate where the leader is preferred.
         let labels = |criteria: Criteria| with(criteria, |it| it.has_labels = true);
         let normal = LABEL_MATCH | NORMAL_PEER;
-        for (criteria, matches, of_leader, of_follower) in [
+        for (criteria, is_on_preferred_store, of_leader, of_follower) in [
             (mixed, true, normal, Some(normal)),
             (prefer, true, normal, None),
             (learners, true, LABEL_MATCH, Some(LABEL_MATCH)),
@@ -188,7 +188,9 @@ mod tests {
             (labels(prefer), true, normal, None),
         ] {
             for (candidate, score) in [(leader, Some(of_leader)), (follower, of_follower)] {
-                let candidate = with(slow(candidate), |it| it.matches = matches);
+                let candidate = with(slow(candidate), |it| {
+                    it.is_on_preferred_store = is_on_preferred_store
+                });
                 let score = score.map(|score| score | IN_SERVICE | NOT_ATTEMPTED);
                 assert_eq!(candidate.score(&criteria), score, "{criteria:?}");
             }
@@ -204,7 +206,11 @@ mod tests {
         let prefer = with(plain, |it| it.prefer_leader = true);
         let waits = |ms| with(follower, |it| it.estimated_wait = Duration::from_millis(ms));
         for (candidate, criteria, expected) in [
-            (with(follower, |it| it.is_stale = true), plain, false),
+            (
+                with(follower, |it| it.has_failed_store = true),
+                plain,
+                false,
+            ),
             (with(follower, |it| it.is_lost = true), plain, false),
             (with(follower, |it| it.attempts = 1), plain, false),
             (not_ready(leader, 1), plain, false),

@@ -29,7 +29,7 @@ pub(crate) struct SelectedReplica<'a> {
     pub(crate) peer: metapb::Peer,
     pub(crate) store: &'a Arc<StoreEntry>,
     pub(crate) endpoint: Cow<'a, Arc<Endpoint>>,
-    /// The store that forwards the request, if the peer's can't be reached.
+    /// The store that forwards the request, if the peer's store can't be reached.
     pub(crate) via: Option<Via>,
     /// Whether the peer is the cached leader.
     pub(crate) is_leader: bool,
@@ -39,7 +39,7 @@ pub(crate) struct SelectedReplica<'a> {
     pub(crate) stale_read: bool,
     /// The busy threshold in the request's context; zero for none.
     pub(crate) busy_threshold_ms: u32,
-    /// The backoff before this attempt: the store was busy at its last one.
+    /// The backoff before this attempt, if the store was busy at the request's last attempt there.
     pub(crate) backoff: Option<Box<DeferredBackoff>>,
 }
 
@@ -51,9 +51,9 @@ pub(crate) struct AttemptRoute {
     pub(crate) contacted: usize,
     /// The cached leader when the attempt was selected.
     pub(crate) known_leader: usize,
-    /// Whether the peer serves it only as the leader.
+    /// Whether the peer serves the request only as the leader.
     pub(crate) needs_leader: bool,
-    /// Whether it is a read that could have gone to another replica.
+    /// Whether the request is a read that could have gone to another replica.
     pub(crate) has_alternatives: bool,
 }
 
@@ -105,7 +105,7 @@ pub(crate) struct Selector<'a> {
     attempts: u32,
     pub(super) target: Option<Choice>,
     /// Allows one more attempt although the region has been invalidated.
-    once_more: bool,
+    allows_invalid_region_once: bool,
     /// The deferred backoffs, by store id.
     pub(super) deferred: Vec<(u64, DeferredBackoff)>,
     /// The index of the cached leader when the current attempt was selected.
@@ -124,7 +124,7 @@ pub(super) struct Replica {
     pub(super) attempts: u32,
     /// The total duration of the attempts.
     time_ms: u32,
-    /// The number of its errors of the kinds that are first retried without backoff.
+    /// The number of the replica's errors of the kinds that are first retried without backoff.
     fast_retries: u16,
     flags: u8,
 }
@@ -212,7 +212,7 @@ impl<'a> Selector<'a> {
             stays_stale: options.stale_read,
             attempts: 0,
             target: None,
-            once_more: false,
+            allows_invalid_region_once: false,
             deferred: Vec::new(),
             known_leader: 0,
             hints_followed: 0,
@@ -247,10 +247,10 @@ impl<'a> Selector<'a> {
     /// [`longest_deferred`](Selector::longest_deferred), then locate the region again.
     pub(crate) fn next(&mut self, now: Instant) -> Option<SelectedReplica<'a>> {
         self.target = None;
-        let once_more = std::mem::take(&mut self.once_more);
-        if !once_more && !self.region.is_valid(now) {
+        let allows_invalid_region_once = std::mem::take(&mut self.allows_invalid_region_once);
+        if !allows_invalid_region_once && !self.region.is_valid(now) {
             // The region may have expired during backoff. The cache uses the time of the last
-            // request, and would return it again.
+            // request, and would return the region again unless it is invalidated.
             self.failure = SelectorFailure::Invalid;
             self.region.invalidate(InvalidReason::Other, now);
             return None;
@@ -264,7 +264,7 @@ impl<'a> Selector<'a> {
             | ReplicaRead::Learner
             | ReplicaRead::PreferLeader => self.mixed_path(now),
         }?;
-        if self.is_stale(choice.index) {
+        if self.has_failed_store(choice.index) {
             self.failure = SelectorFailure::StaleStore;
             self.region.invalidate(InvalidReason::Other, now);
             return None;
@@ -306,7 +306,7 @@ impl<'a> Selector<'a> {
         })
     }
 
-    /// The unreachable stores that the next attempt might use otherwise.
+    /// The unreachable stores that the next attempt might use if they were reachable.
     pub(crate) fn lost_stores(&self) -> impl Iterator<Item = &'a Arc<StoreEntry>> + use<'a> {
         let peers = self.region.peers();
         let leader = self.region.leader_index();
@@ -371,8 +371,8 @@ impl<'a> Selector<'a> {
     /// store, and the validity and leader of the region.
     pub(crate) fn on_region_error(&mut self, error: &RegionError, now: Instant) -> RegionVerdict {
         let hint = match error {
-            RegionError::NotLeader { leader: Some(peer) } => self.hint(peer),
-            _ => Hint::Foreign,
+            RegionError::NotLeader { leader: Some(peer) } => Some(self.classify_hint(peer)),
+            _ => None,
         };
         let verdict = judge(error, &self.route(hint));
         self.apply_effects(&verdict, now);
@@ -390,7 +390,7 @@ impl<'a> Selector<'a> {
         error: &TransportError,
         now: Instant,
     ) -> RegionVerdict {
-        let verdict = transport_verdict(error, &self.route(Hint::Foreign));
+        let verdict = transport_verdict(error, &self.route(None));
         self.apply_effects(&verdict, now);
         verdict
     }
@@ -411,7 +411,7 @@ impl<'a> Selector<'a> {
         })
     }
 
-    /// Whether the next attempt goes to the leader, if that is usable.
+    /// Whether the next attempt goes to the leader, if the leader is usable.
     pub(crate) fn is_for_leader(&self) -> bool {
         self.options.read_type == ReplicaRead::Leader
     }
@@ -438,7 +438,8 @@ impl<'a> Selector<'a> {
         }
     }
 
-    /// Chooses the leader, or another replica if the leader is busy or not usable.
+    /// Chooses the leader, or another replica if the leader is busy or not usable. If no other
+    /// replica is idle either, the request stops avoiding busy replicas.
     fn leader_path(&mut self, now: Instant) -> Option<Choice> {
         let leader = self.region.leader_index();
         let replica_read = |index| Choice {
@@ -451,7 +452,7 @@ impl<'a> Selector<'a> {
             return Some(Choice { proxy, ..direct });
         }
 
-        if self.is_usable(leader) {
+        if self.is_usable_as_leader(leader) {
             if self.avoids_busy() && self.is_busy(leader, now) {
                 let criteria = Criteria::idle_within(self.busy_threshold());
                 if let Some(index) = self.best(&criteria, now) {
@@ -478,7 +479,7 @@ impl<'a> Selector<'a> {
         if self.options.stale_read
             && self.attempts == 2
             && self.replicas[leader].attempts == 0
-            && self.is_usable(leader)
+            && self.is_usable_as_leader(leader)
         {
             return Some(Choice::direct(leader, false));
         }
@@ -521,7 +522,8 @@ impl<'a> Selector<'a> {
         })
     }
 
-    /// The best candidate. `None` ends the attempts.
+    /// The best candidate. `None` ends the attempts, and the region is then invalidated unless an
+    /// attempt has exceeded its timeout.
     fn best_or_give_up(&mut self, criteria: &Criteria, now: Instant) -> Option<usize> {
         let best = self.best(criteria, now);
         if best.is_some() {
@@ -535,12 +537,14 @@ impl<'a> Selector<'a> {
         None
     }
 
+    /// The eligible replica with the highest score. If the store of a replica has failed, this may
+    /// also schedule a reload of the region.
     fn best(&mut self, criteria: &Criteria, now: Instant) -> Option<usize> {
         let mut best: SmallVec<[usize; 5]> = SmallVec::new();
         let mut best_score = 0;
         for index in 0..self.replicas.len() {
             let candidate = self.candidate(index, now);
-            if candidate.is_stale && self.should_reload(index) {
+            if candidate.has_failed_store && self.should_reload(index) {
                 self.region.set_flag(Flag::DelayedPending);
             }
             let Some(score) = candidate.score(criteria) else {
@@ -567,11 +571,11 @@ impl<'a> Selector<'a> {
         Candidate {
             is_leader: index == self.region.leader_index(),
             is_learner: peer.peer.role() == metapb::PeerRole::Learner,
-            is_stale: self.is_stale(index),
+            has_failed_store: self.has_failed_store(index),
             is_lost: peer.store.liveness() == Liveness::Unreachable,
             is_out_of_service: peer.store.health().is_out_of_service(),
             is_slow: peer.store.health().is_slow(now),
-            matches: self.options.matches(&peer.store),
+            is_on_preferred_store: self.options.prefers_store(&peer.store),
             attempts: replica.attempts,
             data_not_ready: replica.has(ReplicaFlag::DataNotReady),
             server_busy: replica.has(ReplicaFlag::ServerBusy),
@@ -579,8 +583,8 @@ impl<'a> Selector<'a> {
         }
     }
 
-    /// Whether to reload the region after the replica's store failed: it has recovered, or it is
-    /// the leader's.
+    /// Whether to reload the region after the replica's store failed: the store has recovered, or
+    /// it has the leader.
     fn should_reload(&self, index: usize) -> bool {
         let store = &self.region.peers()[index].store;
         let is_back = store.liveness() == Liveness::Reachable
@@ -588,20 +592,20 @@ impl<'a> Selector<'a> {
         is_back || index == self.region.leader_index()
     }
 
-    /// Whether the store has failed since the request began.
-    pub(super) fn is_stale(&self, index: usize) -> bool {
+    /// Whether the store of the replica at `index` has failed since the request began.
+    pub(super) fn has_failed_store(&self, index: usize) -> bool {
         self.replicas[index].epoch != self.region.peers()[index].store.fail_epoch()
     }
 
     /// Whether the replica can be tried as the leader.
     #[inline(always)]
-    fn is_usable(&self, index: usize) -> bool {
+    fn is_usable_as_leader(&self, index: usize) -> bool {
         let replica = &self.replicas[index];
         self.region.peers()[index].store.liveness() == Liveness::Reachable
             && !replica.is_exhausted()
             && !replica.has(ReplicaFlag::DeadlineExceeded)
             && !replica.has(ReplicaFlag::NotLeader)
-            && !self.is_stale(index)
+            && !self.has_failed_store(index)
     }
 
     fn busy_threshold(&self) -> Duration {
@@ -618,11 +622,11 @@ impl<'a> Selector<'a> {
             || store.estimated_wait(now) > self.busy_threshold()
     }
 
-    fn route(&self, hint: Hint) -> Route {
+    fn route(&self, hint: Option<Hint>) -> Route {
         let leader = self.region.leader_index();
         let target = self.target;
         let can_retry_leader = self.options.read_type == ReplicaRead::Leader
-            && self.is_usable(leader)
+            && self.is_usable_as_leader(leader)
             && !self.replicas[leader].has(ReplicaFlag::ServerBusy);
         Route {
             region: self.region.ver_id(),
@@ -633,12 +637,12 @@ impl<'a> Selector<'a> {
             has_attempt_timeout: self.options.is_read && self.options.has_attempt_timeout,
             has_busy_threshold: self.avoids_busy(),
             is_batched: self.options.is_batched,
-            is_repeated: target.is_some_and(|t| self.replicas[t.index].fast_retries > 0),
+            has_had_fast_retry: target.is_some_and(|t| self.replicas[t.index].fast_retries > 0),
             hint,
         }
     }
 
-    fn hint(&self, leader: &metapb::Peer) -> Hint {
+    fn classify_hint(&self, leader: &metapb::Peer) -> Hint {
         let Some(index) = self.region.index_of(leader) else {
             return Hint::Foreign;
         };
@@ -657,9 +661,9 @@ impl<'a> Selector<'a> {
             match *effect {
                 Effect::Invalidate(reason) => self.region.invalidate(reason, now),
                 Effect::SwitchLeader(index) => self.region.switch_leader(index),
-                Effect::Follow(index) => self.follow(index),
+                Effect::Follow(index) => self.follow_hint(index),
                 Effect::UseLeader => self.options.read_type = ReplicaRead::Leader,
-                Effect::OnceMore => self.once_more = true,
+                Effect::OnceMore => self.allows_invalid_region_once = true,
                 Effect::DropBusyThreshold => self.options.busy_threshold_ms = 0,
                 Effect::Flag(flag) => self.with_target(|replica, _| replica.set(flag)),
                 Effect::CountFastRetry => self.with_target(|replica, _| {
@@ -698,7 +702,9 @@ impl<'a> Selector<'a> {
         Some(&self.region.peers()[target.index].store)
     }
 
-    fn follow(&mut self, index: usize) {
+    /// Follows a leader hint: makes the peer at `index` the cached leader, and allows one more
+    /// attempt at that peer even if it is exhausted.
+    fn follow_hint(&mut self, index: usize) {
         self.hints_followed += 1;
         let replica = &mut self.replicas[index];
         replica.clear(ReplicaFlag::NotLeader);
@@ -709,7 +715,7 @@ impl<'a> Selector<'a> {
         self.region.switch_leader(index);
         // The store may have failed and restarted since the region was loaded.
         self.replicas[index].epoch = self.region.peers()[index].epoch();
-        if self.is_usable(index) {
+        if self.is_usable_as_leader(index) {
             self.options.read_type = ReplicaRead::Leader;
         }
     }

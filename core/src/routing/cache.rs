@@ -351,8 +351,9 @@ fn advance_reload(region: &CachedRegion) {
     if region.has_flag(Flag::ExpireAfterTtl) {
         return;
     }
-    let has_failed =
-        |peer: &super::RegionPeer| peer.is_stale() || peer.store.liveness() != Liveness::Reachable;
+    let has_failed = |peer: &super::RegionPeer| {
+        peer.has_failed_store() || peer.store.liveness() != Liveness::Reachable
+    };
     if region.peers().iter().any(has_failed) {
         region.set_flag(Flag::ExpireAfterTtl);
     }

@@ -48,8 +48,8 @@ pub(crate) enum Inserted {
     Added(Arc<CachedRegion>),
     /// The same region was cached already, and has been updated.
     Kept(Arc<CachedRegion>),
-    /// A newer region is cached. This one is usable for the request that loaded it; at worst a
-    /// store rejects it.
+    /// A newer region is cached. The loaded region was not inserted, but is usable for the request
+    /// that loaded it; at worst a store rejects it.
     Stale(Arc<CachedRegion>),
 }
 
@@ -200,8 +200,8 @@ impl RegionIndex {
     }
 }
 
-/// Whether a cached region keeps older versions out. One that has been invalid for a while does not
-/// take precedence over PD's leader.
+/// Whether a cached region keeps older versions out. A region that has been invalid for a while
+/// does not take precedence over PD's leader.
 fn blocks_older_versions(cached: &CachedRegion, mode: InsertMode, now: Instant) -> bool {
     plant!(AcceptOlderRegions => false);
     let invalid_for = cached.invalid_for(now);

@@ -201,7 +201,7 @@ impl RegionError {
     /// Whether a write that failed with this error may have been, or may still be, applied.
     ///
     /// A leader that steps down or is removed fails its proposals with such errors, but the next
-    /// leader may have them. A newer TiKV may have more such errors. (client-go: only
+    /// leader may have those proposals. A newer TiKV may have more such errors. (client-go: only
     /// `UndeterminedResult`)
     pub(crate) fn may_be_applied(&self) -> bool {
         plant!(StaleIsRefused => matches!(self, Self::UndeterminedResult { .. }));
@@ -342,7 +342,7 @@ impl RegionError {
 /// The inputs of a verdict besides the error: how the request was sent, and to which replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Route {
-    /// The region it was sent to.
+    /// The region that the request was sent to.
     pub(crate) region: RegionVerId,
     /// Whether the replica that responded is the cached leader.
     pub(crate) on_leader: bool,
@@ -350,25 +350,27 @@ pub(crate) struct Route {
     pub(crate) leader_tried: bool,
     /// Whether this is a leader request, and the leader can be tried again.
     pub(crate) can_retry_leader: bool,
-    /// Whether it was sent as a replica read or a stale read.
+    /// Whether the request was sent as a replica read or a stale read.
     pub(crate) reads_replica: bool,
-    /// Whether it is a read with an attempt timeout, after which another replica is tried at once.
+    /// Whether the request is a read with an attempt timeout, after which another replica is tried
+    /// at once.
     pub(crate) has_attempt_timeout: bool,
     /// Whether busy replicas are avoided.
     pub(crate) has_busy_threshold: bool,
-    /// Whether it carries the coprocessor tasks of several regions.
+    /// Whether the request carries the coprocessor tasks of several regions.
     pub(crate) is_batched: bool,
     /// Whether this replica has already returned an error that is retried without backoff.
-    pub(crate) is_repeated: bool,
-    pub(crate) hint: Hint,
+    pub(crate) has_had_fast_retry: bool,
+    /// `None` unless the error is a `NotLeader` that names a leader.
+    pub(crate) hint: Option<Hint>,
 }
 
 /// The status of the leader hint in a `NotLeader` error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Hint {
-    /// Not a known peer of this region.
+    /// The named leader is not a known peer of this region.
     Foreign,
-    /// Its store is unreachable.
+    /// The store of the named leader is unreachable.
     Unreachable,
     /// A usable hint, with the index of its peer.
     Good { index: usize },
@@ -461,11 +463,13 @@ pub(crate) fn judge(error: &RegionError, route: &Route) -> RegionVerdict {
     let relocate = |reason| verdict(Relocate, &[Invalidate(reason)]);
     match error {
         E::UndeterminedResult { .. } => verdict(Relocate, &[]),
-        E::NotLeader { leader: None } => verdict(
-            Backoff(BackoffKind::RegionScheduling),
-            &[Flag(ReplicaFlag::NotLeader)],
-        ),
-        E::NotLeader { leader: Some(_) } => follow(route.hint),
+        E::NotLeader { .. } => match route.hint {
+            Some(hint) => follow_hint(hint),
+            None => verdict(
+                Backoff(BackoffKind::RegionScheduling),
+                &[Flag(ReplicaFlag::NotLeader)],
+            ),
+        },
         E::DiskFull { .. } => verdict(Backoff(BackoffKind::TikvDiskFull), &[]),
         // PD lists a former witness as an ordinary peer while it waits for its data, so it would be
         // chosen again.
@@ -528,9 +532,9 @@ pub(crate) fn transport_verdict(error: &TransportError, route: &Route) -> Region
     }
 }
 
-/// Decides what to do after an unsent request has been withdrawn, because a
-/// better route is known. A read that any replica can serve treats its replica as too slow, and so
-/// does not depend on it any more.
+/// Decides what to do after an unsent request has been withdrawn, because a better route is known.
+/// A read that any replica can serve treats its replica as too slow, and so does not depend on that
+/// replica any more.
 pub(crate) fn rerouted_verdict(accepts_any_replica: bool) -> RegionVerdict {
     if accepts_any_replica {
         return too_slow();
@@ -548,7 +552,7 @@ pub(crate) fn has_store_failed(found: Liveness, can_forward: bool) -> bool {
     }
 }
 
-fn follow(hint: Hint) -> RegionVerdict {
+fn follow_hint(hint: Hint) -> RegionVerdict {
     let flag = Effect::Flag(ReplicaFlag::NotLeader);
     match hint {
         Hint::Foreign => verdict(
@@ -618,7 +622,7 @@ fn too_slow() -> RegionVerdict {
 fn fast_retry(route: &Route, flag: Option<ReplicaFlag>) -> RegionVerdict {
     let mut effects = SmallVec::from_slice(&[Effect::CountFastRetry]);
     effects.extend(flag.map(Effect::Flag));
-    let then = if route.is_repeated {
+    let then = if route.has_had_fast_retry {
         Backoff(BackoffKind::RegionMiss)
     } else {
         Retry

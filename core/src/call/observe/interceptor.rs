@@ -26,8 +26,8 @@ use crate::wire::{Command, Response};
 ///
 /// Implement [`on_request`](Self::on_request) and [`on_response`](Self::on_response) for a summary
 /// of each request, or [`before_request`](Self::before_request) and
-/// [`after_request`](Self::after_request) for the messages, too. By default, the latter two call
-/// the former.
+/// [`after_request`](Self::after_request) for the messages, too. By default, `before_request` calls
+/// `on_request`, and `after_request` calls `on_response`.
 ///
 /// ```
 /// use tikv_core::interceptor::{Interceptor, RequestInfo};
@@ -63,7 +63,7 @@ pub trait Interceptor: Send + Sync + 'static {
     }
 
     /// Runs after a request got a response or failed. Not called if
-    /// [`on_request`](Self::on_request) refused it, nor if the call was dropped meanwhile.
+    /// [`on_request`](Self::on_request) refused the request, nor if the call was dropped meanwhile.
     fn on_response(&self, request: &RequestInfo, response: &Result<ResponseInfo>) {
         let _ = (request, response);
     }
@@ -117,8 +117,8 @@ impl<T: Interceptor + ?Sized> Interceptor for Arc<T> {
 /// One attempt of a request, as [`Interceptor::before_request`] sees it (client-go:
 /// `tikvrpc.Request`).
 ///
-/// Changes of the resource tag, the priorities, the penalty and the trace apply to this attempt.
-/// Requests without a context, such as those of MPP, have no place for them.
+/// Changes of the resource tag, the priorities, the penalty and the trace apply to this attempt. If
+/// a request has no context, as in MPP, these changes are not sent.
 ///
 /// ```
 /// use tikv_core::Result;
@@ -143,8 +143,8 @@ pub struct InterceptedRequest<'a> {
     pub info: RequestInfo,
     /// The priority in the queues of this process and of TiKV.
     pub priority: Priority,
-    /// The priority in TiKV's resource control, from 1 to 16; 0 for that of the resource group
-    /// (client-go: `OverridePriority`).
+    /// The priority in TiKV's resource control, from 1 to 16; 0 for the priority of the resource
+    /// group (client-go: `OverridePriority`).
     pub group_priority: u64,
     /// The recent consumption of the resource group on other stores, for which TiKV delays the
     /// group (client-go: `Penalty`).
@@ -248,13 +248,13 @@ impl<'a> InterceptedRequest<'a> {
     }
 
     fn queue_priority(&self) -> u32 {
-        let of_group = u32::try_from(self.group_priority).unwrap_or(u32::MAX);
+        let group_priority = u32::try_from(self.group_priority).unwrap_or(u32::MAX);
         let least = if self.message.ignores_limit() {
             PRIORITY_HIGH
         } else {
             0
         };
-        self.priority.in_queue().max(of_group).max(least)
+        self.priority.in_queue().max(group_priority).max(least)
     }
 }
 

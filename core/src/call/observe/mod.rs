@@ -64,7 +64,9 @@ impl Observers {
         self.stats.as_ref()
     }
 
-    /// Runs the interceptors on a request. `None` if there are none, or it goes to PD.
+    /// Runs the interceptors on a request. `None` if there are no interceptors, or the request goes
+    /// to PD. If an interceptor refuses the request, the outer interceptors get its error as the
+    /// response.
     fn before_request<'r>(
         &self,
         info: &RequestInfo,
@@ -124,7 +126,8 @@ impl Timer {
 }
 
 impl<'a> Call<'a> {
-    /// The observers of this call's requests; `None` if they need not be described.
+    /// The observers of this call's requests; `None` if no interceptor, statistic, metric or trace
+    /// needs the requests.
     pub(super) fn observers(&self) -> Option<&'a Observers> {
         static ONLY_TRACED: Observers = Observers {
             interceptors: Vec::new(),
@@ -322,10 +325,10 @@ fn with_changes<'r>(rpc: Rpc<'r>, changed: Option<&'r RequestChanges>) -> Rpc<'r
 }
 
 /// The source that TiKV gets. The source of a read also names the replica.
-fn sent_source<'a>(rpc: &Rpc<'a>, of_call: Option<&'a str>) -> &'a str {
+fn sent_source<'a>(rpc: &Rpc<'a>, call_source: Option<&'a str>) -> &'a str {
     let own = rpc.context.map(|it| it.attempt.request_source.as_str());
     let own = own.filter(|own| !own.is_empty());
-    own.or(of_call).unwrap_or_default()
+    own.or(call_source).unwrap_or_default()
 }
 
 fn read_from(rpc: &Rpc<'_>) -> Option<ReadFrom> {

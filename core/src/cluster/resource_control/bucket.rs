@@ -41,7 +41,7 @@ impl From<i64> for Capacity {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Grant {
     pub(super) tokens: f64,
-    /// The time over which they accrue; zero for at once.
+    /// The time over which the tokens accrue; zero if all are available at once.
     pub(super) over: Duration,
     pub(super) capacity: Capacity,
 }
@@ -49,7 +49,7 @@ pub(super) struct Grant {
 /// The tokens of one group in one client.
 #[derive(Clone, Debug)]
 pub(super) struct Bucket {
-    /// As of `counted_at`. Negative if requests wait for tokens that accrue later.
+    /// The balance at `counted_at`. Negative if requests wait for tokens that accrue later.
     tokens: f64,
     counted_at: Instant,
     /// Tokens per second.
@@ -67,9 +67,9 @@ pub(super) struct Bucket {
 /// saved nor reserved in advance, so it has no effect once PD has responded.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Credit {
-    /// The time from which it grows.
+    /// The time from which the credit grows.
     pub(super) since: Instant,
-    /// The rate that it provides together with the last grant.
+    /// The rate that the credit provides together with the last grant.
     pub(super) fill_rate: f64,
 }
 
@@ -192,7 +192,7 @@ impl Bucket {
         }
     }
 
-    /// Refills a bucket that is low at this rate, because PD has granted nothing.
+    /// If the bucket is low, refills it at `fill_rate`. Used when PD has granted nothing.
     pub(super) fn refill_without_pd(&mut self, now: Instant, fill_rate: f64) {
         if self.next_request_at(now).is_some() {
             self.accrue(now);

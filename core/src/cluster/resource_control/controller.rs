@@ -84,7 +84,7 @@ impl ResourceGroups {
         // Requests that need no units schedule a report too, because it reloads the settings of the
         // groups.
         self.schedule_report(call.io());
-        if is_exempt || group.lock().settings.is_free(source) {
+        if is_exempt || group.lock().settings.is_background_job(source) {
             return Ok(None);
         }
 
@@ -106,8 +106,8 @@ impl ResourceGroups {
         let began = call.now();
         let work = RequestWork::of(command, replicas);
         let predicted = predicted_bytes(command, call.options().predicted_read_bytes);
-        // While a commit waited, others would wait for its locks. The next requests of the group
-        // wait instead.
+        // If a commit waited for units, other transactions would wait for its locks. The next
+        // requests of the group wait instead.
         let may_wait = !command.ignores_limit();
         let mut has_requested = false;
         let retry_deadline = call.deadline().unwrap_or(began + WAIT_MAX);
@@ -148,27 +148,28 @@ impl ResourceGroups {
                 io.sleep_until(refused.next_request_at, Why::RequestUnits)
                     .await;
             }
-            let granted = self.wait_for_grant_or_credit(io, group, refused.tokens);
-            let granted = call.wait(Why::RequestUnits, granted).await;
-            has_requested |= granted.map_err(|error| error.or_last(|| self.pd.loss()))??;
+            let wait = self.wait_for_grant_or_credit(io, group, refused.tokens);
+            let ended = call.wait(Why::RequestUnits, wait).await;
+            let ended = ended.map_err(|error| error.or_last(|| self.pd.outage_cause()))??;
+            has_requested |= ended == TokenWaitEnd::RequestEnded;
         }
     }
 
-    /// Requests tokens. Returns `true` once the request has ended, or `false` once PD is so late
-    /// that the group's credit covers `tokens`.
+    /// Requests tokens, and waits until the request has ended, or until PD is so late that the
+    /// group's credit covers `tokens`.
     async fn wait_for_grant_or_credit(
         self: &Arc<Self>,
         io: &Io<'_>,
         group: &Mutex<GroupLimiter>,
         tokens: f64,
-    ) -> Result<bool> {
+    ) -> Result<TokenWaitEnd> {
         let mut request = pin!(self.request_tokens(io));
         let began = io.now();
         loop {
             let now = io.now();
             let covered_at = group.lock().covered_at(now, tokens);
             if covered_at == Some(now) {
-                return Ok(false);
+                return Ok(TokenWaitEnd::CoveredByCredit);
             }
             // Other requests compete for the credit. There may be many waiters, so each checks less
             // often as it waits.
@@ -176,7 +177,7 @@ impl ResourceGroups {
             let check_at = covered_at.max(Some(earliest));
             match until(io, check_at, Why::RequestUnits, &mut request).await {
                 Err(Error::DeadlineExceeded(_)) => {}
-                ended => return Ok(ended?.map(|_| true)?),
+                ended => return Ok(ended?.map(|_| TokenWaitEnd::RequestEnded)?),
             }
         }
     }
@@ -195,7 +196,9 @@ impl ResourceGroups {
             let join = || {
                 let list = self.list(call.io());
                 let last = self.lists.last_cause(&());
-                (list, move || last.get().unwrap_or_else(|| self.pd.loss()))
+                (list, move || {
+                    last.get().unwrap_or_else(|| self.pd.outage_cause())
+                })
             };
             call.wait_for_lookup(Why::ResourceGroups, join).await?;
         }
@@ -386,6 +389,14 @@ impl ResourceGroups {
         // The periodic report reloads the settings only after a response in time.
         drop(self.list(io));
     }
+}
+
+/// The event that has ended a wait for tokens.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TokenWaitEnd {
+    /// The token request to PD has ended, with or without a grant.
+    RequestEnded,
+    CoveredByCredit,
 }
 
 /// A group, and its part of a request for tokens.

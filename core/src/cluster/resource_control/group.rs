@@ -33,7 +33,8 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Reads the settings of a group. `background` applies if it has no background jobs of its own.
+    /// Reads the settings of a group. `background` applies if the group has no background jobs of
+    /// its own.
     pub(crate) fn new(group: &ResourceGroup, background: &[String], costs: Costs) -> Self {
         let bucket = group.r_u_settings.and_then(|settings| settings.r_u);
         let limits = bucket.and_then(|bucket| bucket.settings);
@@ -50,7 +51,7 @@ impl Settings {
     }
 
     /// Whether requests from this source are background jobs, which need no units.
-    pub(crate) fn is_free(&self, source: &str) -> bool {
+    pub(crate) fn is_background_job(&self, source: &str) -> bool {
         let job = source.rsplit('_').next().unwrap_or_default();
         self.background.iter().any(|it| it == job)
     }
@@ -482,7 +483,7 @@ mod tests {
             (own(jobs(&[])), "external_br", false),
         ] {
             let settings = Settings::new(&group, &jobs(&["br"]), Costs::default());
-            assert_eq!(settings.is_free(source), expected, "{source}");
+            assert_eq!(settings.is_background_job(source), expected, "{source}");
         }
     }
 }

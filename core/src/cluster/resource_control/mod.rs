@@ -70,15 +70,15 @@ impl Units {
     pub(crate) fn send(
         &mut self,
         store: u64,
-        of_call: &ResourceControlContext,
+        call_context: &ResourceControlContext,
     ) -> (ResourceControlContext, Consumption) {
         self.is_sent = true;
         let mut group = self.group.lock();
         group.report(&self.used);
         let context = ResourceControlContext {
-            resource_group_name: of_call.resource_group_name.clone(),
+            resource_group_name: call_context.resource_group_name.clone(),
             penalty: Some(group.penalty(store)),
-            override_priority: match of_call.override_priority {
+            override_priority: match call_context.override_priority {
                 0 => group.settings.priority.into(),
                 own => own,
             },

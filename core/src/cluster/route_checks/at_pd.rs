@@ -1,6 +1,6 @@
 //! Checks many regions in one request to PD.
 //!
-//! PD's leaders are only hints. If it lags, it names a former leader, at which requests may hang.
+//! PD's leaders are only hints. If PD lags, it names a former leader, at which requests may hang.
 //! So the named peer has to serve a test read, unless PD has a newer region than the cache.
 
 use std::sync::Arc;
@@ -80,7 +80,7 @@ impl StoreChecks {
         self.confirm(cluster, io, hints).await;
     }
 
-    /// Tests one hint, and two more for each that was right.
+    /// Tests one hint with a read. Each hint that proves right allows two more tests.
     async fn confirm(
         self: &Arc<Self>,
         cluster: &Arc<Cluster>,
@@ -105,8 +105,8 @@ impl StoreChecks {
         }
     }
 
-    /// Sends the peer a test read, and makes it the cached leader if it leads. Returns whether it
-    /// does.
+    /// Sends the peer a test read, and makes it the cached leader if it leads. Returns whether the
+    /// peer leads.
     async fn follow_hint(
         self: &Arc<Self>,
         cluster: &Arc<Cluster>,

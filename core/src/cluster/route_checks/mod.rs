@@ -1,8 +1,8 @@
 //! Finds the new leaders of a store that gives no useful response.
 //!
 //! A missing response proves nothing: the request may be expensive, or all stores may be
-//! overloaded. So it only starts a check in the background. The cached leader changes when another
-//! replica has served a test read as the leader.
+//! overloaded. So a missing response only starts a check in the background. The cached leader
+//! changes when another replica has served a test read as the leader.
 //!
 //! | file | contents |
 //! |---|---|
@@ -52,8 +52,8 @@ struct ChecksState {
     queries: usize,
     /// The duration of the last query to replicas; `None` if it has found no leader.
     query_time: Option<Duration>,
-    /// The number of rounds without a request to PD. A new leader sets it to the maximum, so that
-    /// the next round queries PD.
+    /// The number of rounds without a request to PD. A new leader sets the count to the maximum, so
+    /// that the next round queries PD.
     rounds_without_pd: u32,
     /// The position in the region cache from which further regions of the store are added to a
     /// request to PD.
@@ -66,10 +66,11 @@ struct RegionCheck {
     end: CompletionGuard<()>,
 }
 
-/// A check that was requested. It continues if this is dropped.
+/// A check that was requested. The check continues if this handle is dropped.
 pub(crate) struct RequestedCheck {
     end: Arc<Flight<()>>,
-    /// The time that the last check has taken, if this one does not wait for a later round.
+    /// The time that the last check has taken, if the requested check does not wait for a later
+    /// round.
     pub(crate) expected_time: Option<Duration>,
 }
 

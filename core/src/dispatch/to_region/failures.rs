@@ -152,7 +152,7 @@ impl Attempts<'_> {
             call.row_limit.on_timeout(call.rows_requested);
         }
         match error {
-            // Also if it is unsent: requests that hang may have filled the store's queue.
+            // An unsent attempt counts too: requests that hang may have filled the store's queue.
             TransportError::Deadline { sent, .. } => self.on_timeout(*sent),
             _ if error.is_response_timeout() => self.on_timeout(true),
             TransportError::Closed { .. } | TransportError::Refused(_) => {
@@ -227,8 +227,10 @@ impl Attempts<'_> {
     pub(super) fn out_of_replicas(&self) -> Relocate {
         let region = self.selector.region();
         // Errors of the other peers, such as `NotLeader`, explain less.
-        let cause = region.leader_loss().or_else(|| self.last_error.clone());
-        let mut cause = cause.or_else(|| region.loss());
+        let cause = region
+            .leader_outage_cause()
+            .or_else(|| self.last_error.clone());
+        let mut cause = cause.or_else(|| region.outage_cause());
         if let Some(Error::Transport(failure)) = &mut cause {
             failure.region = Some(region.id());
         }

@@ -70,7 +70,7 @@ where
             attempts.measure(call, &command, &outcome);
         }
         Sent {
-            outcome: outcome.and_then(SendOutcome::of::<C>),
+            outcome: outcome.and_then(SendOutcome::into_typed::<C>),
             may_be_applied: attempts.may_be_applied,
             sends: attempts.sends,
         }
@@ -151,8 +151,9 @@ fn reject(error: errorpb::Error) -> Result<(), AttemptFailure> {
     Err(AttemptFailure::Region(Box::new(error)))
 }
 
-/// Whether an attempt is sent as a stale read. A leader may serve one above its safe timestamp
-/// without raising its `max_ts`, so that a later async commit could appear below the read.
+/// Whether an attempt is sent as a stale read. A leader may serve a stale read above its safe
+/// timestamp without raising its `max_ts`, so that a later async commit could appear below the
+/// read.
 fn is_stale_read(target: &SelectedReplica<'_>, is_leader: bool) -> bool {
     plant!(StaleReadToLeader => target.stale_read);
     target.stale_read && !is_leader
@@ -290,7 +291,7 @@ impl<'a> Attempts<'a> {
             if self.selector.lost_stores().next().is_some() {
                 let stores = &self.cluster.stores;
                 let lost = self.selector.lost_stores();
-                join_all(lost.map(|store| stores.probe_needed(call, store))).await;
+                join_all(lost.map(|store| stores.probe_for_request(call, store))).await;
             }
             let mut now = call.now();
             let Some(target) = self.selector.next(now) else {
@@ -375,17 +376,12 @@ impl<'a> Attempts<'a> {
             retries: self.sends.saturating_sub(1),
             is_stale_read: self.selector.is_stale_read(),
         });
-        let response = match ended {
-            Ok(SendOutcome::Response(response)) => Ok(Some(response)),
-            Ok(SendOutcome::Relocate(_)) => {
-                if self.selector.region().invalid_reason().is_some() {
-                    call.note(RoutingMeasure::Invalidation("invalidate_region_from_cache"));
-                }
-                Ok(None)
-            }
-            Err(_) => Err(()),
-        };
-        measure::on_request(call, command, response);
+        if matches!(ended, Ok(SendOutcome::Relocate(_)))
+            && self.selector.region().invalid_reason().is_some()
+        {
+            call.note(RoutingMeasure::Invalidation("invalidate_region_from_cache"));
+        }
+        measure::on_request(call, command, ended);
     }
 
     /// Whether any attempt was sent.
@@ -536,8 +532,8 @@ impl<'a> Attempts<'a> {
 
     /// The time in which a store may begin to execute an attempt.
     ///
-    /// For a prewrite that may commit a call of `transact`, it ends a tenth of the timeout early.
-    /// The store's refusal then arrives in time, and the call is not undetermined.
+    /// For a prewrite that may commit a call of `transact`, this time ends a tenth of the timeout
+    /// early. The store's refusal then arrives in time, and the call is not undetermined.
     fn execution_time(&self, call: &Call<'_>, now: Instant, deadline: Instant) -> Duration {
         let time = deadline.since(now);
         let is_cut_off = self.options.commits.is_some()
@@ -594,7 +590,8 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// The request source of a read, if the caller has set one. Writes send it unchanged.
+    /// The request source of a read, if the caller has set one. Writes send the source unchanged.
+    /// Also records the target of the first attempt, which the sources of retries name.
     fn source_of_read(&mut self, call: &Call<'_>, target: &SelectedReplica<'_>) -> String {
         let source = match &call.options().source {
             Some(source) if self.options.kind.is_read() => source,

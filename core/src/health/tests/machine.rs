@@ -100,10 +100,13 @@ fn a_slow_health_check_lengthens_the_next_ones_for_a_minute() {
 fn a_failed_check_is_ignored_if_another_one_has_passed_since_it_began() {
     let health = StoreHealth::default();
     health.on(Signal::CheckPassed { began: at(1) }, at(3));
-    assert_eq!(health.on(failed_check(at(2)), at(4)), Probed::Unchanged);
+    assert_eq!(
+        health.on(failed_check(at(2)), at(4)),
+        LivenessChange::Unchanged
+    );
     assert_eq!(
         health.on(failed_check(at(3)), at(4)),
-        Probed::Lost(Error::Closed)
+        LivenessChange::Lost(Error::Closed)
     );
 }
 

@@ -16,7 +16,7 @@ fn round(stores: &[StoreHealth], ms: &[u64], now: Instant) -> Vec<bool> {
             (0..10).for_each(|_| store.on_read(Duration::from_millis(*ms)));
         }
     }
-    compare(stores.iter(), now);
+    end_latency_round(stores.iter(), now);
     stores.iter().map(|store| store.is_slow(now)).collect()
 }
 
@@ -91,7 +91,7 @@ fn slow_score_stat() {
 #[test]
 fn tikv_side_slow_score() {
     let store = StoreHealth::default();
-    compare([&store].into_iter(), NOW);
+    end_latency_round([&store].into_iter(), NOW);
     assert_eq!(score(&store), None);
     assert!(!store.is_slow(NOW) && store.needed_probe(NOW).is_none());
     store.on(Signal::Score(50), NOW);
@@ -114,7 +114,7 @@ fn store_health_status() {
     stores[0].on(Signal::Score(100), secs(1));
     assert!(stores[0].is_slow(secs(1)) && score(&stores[0]) == Some(100));
     assert_eq!(round(&stores, &[1], secs(60)), [true], "by its own score");
-    assert!(!stores[0].seems_slow(secs(60)));
+    assert!(!stores[0].is_slow_by_client_signals(secs(60)));
     stores[0].on(Signal::Score(1), secs(60));
     assert!(!stores[0].is_slow(secs(60)));
 }

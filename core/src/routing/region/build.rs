@@ -1,7 +1,7 @@
 //! Builds a cached region from the data of PD or a store: its usable peers and its leader.
 //!
-//! Unusable peers are left out. So are those on unresolved stores as long as another peer is
-//! usable, so that no request waits for all stores to be resolved. (client-go: `newRegion`)
+//! Unusable peers are left out. If another peer is usable, the peers on unresolved stores are left
+//! out too, so that no request waits for all stores to be resolved. (client-go: `newRegion`)
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64};
@@ -59,7 +59,7 @@ impl RegionData {
 
     /// The peers that a cached region would have: those on TiKV, then the others.
     pub(crate) fn usable_peers(&self, stores: &StoreTable) -> Vec<metapb::Peer> {
-        let Usable { tikv, others, .. } = Usable::among(self, stores);
+        let UsablePeers { tikv, others, .. } = UsablePeers::among(self, stores);
         tikv.iter().map(|own| own.peer).chain(others).collect()
     }
 
@@ -85,7 +85,7 @@ impl CachedRegion {
         if data.meta.peers.is_empty() {
             return Err(BuildError::NoPeers(ver_id.id));
         }
-        let usable = Usable::among(&data, stores);
+        let usable = UsablePeers::among(&data, stores);
         if usable.tikv.is_empty() {
             return Err(if usable.unresolved.is_empty() {
                 BuildError::NoAvailablePeers(ver_id.id)
@@ -132,15 +132,15 @@ impl CachedRegion {
 
 /// The peers requests can go to, by kind of store.
 #[derive(Default)]
-struct Usable {
+struct UsablePeers {
     tikv: Vec<RegionPeer>,
     others: Vec<metapb::Peer>,
     unresolved: Vec<u64>,
 }
 
-impl Usable {
+impl UsablePeers {
     fn among(data: &RegionData, stores: &StoreTable) -> Self {
-        let mut usable = Usable::default();
+        let mut usable = UsablePeers::default();
         for peer in &data.meta.peers {
             let is_down = data.down.iter().any(|down| is_same_peer(down, peer));
             let leads = data

@@ -67,7 +67,8 @@ impl fmt::Display for RegionVerId {
 #[derive(Debug)]
 #[repr(C)] // Keeps the fields that every lookup reads next to the reference count.
 pub(crate) struct CachedRegion {
-    /// Nanoseconds on the driver's clock after which it must be loaded again; 0 once invalid.
+    /// Nanoseconds on the driver's clock after which the region must be loaded again; 0 once
+    /// invalid.
     expires: AtomicU64,
     /// An index into `peers`.
     leader: AtomicU32,
@@ -109,7 +110,7 @@ impl RegionPeer {
     }
 
     /// Whether the store has failed since this peer was last known to be good.
-    pub(crate) fn is_stale(&self) -> bool {
+    pub(crate) fn has_failed_store(&self) -> bool {
         self.epoch() != self.store.fail_epoch()
     }
 
@@ -123,7 +124,8 @@ impl RegionPeer {
 pub(crate) struct RegionTtl {
     /// The minimum, in milliseconds.
     pub(crate) base_ms: u32,
-    /// The most that is added, so that regions loaded together are not all reloaded together.
+    /// The largest jitter that is added to the minimum, so that regions loaded together are not all
+    /// reloaded together.
     pub(crate) jitter_ms: u32,
     /// Seeds the jitter.
     pub(crate) seed: u32,
@@ -213,14 +215,14 @@ impl CachedRegion {
     }
 
     /// The error of the leader's store, if it is unreachable.
-    pub(crate) fn leader_loss(&self) -> Option<Error> {
-        self.leader_store().loss()
+    pub(crate) fn leader_outage_cause(&self) -> Option<Error> {
+        self.leader_store().outage_cause()
     }
 
     /// The error of an unreachable store with a peer, preferably the leader's.
-    pub(crate) fn loss(&self) -> Option<Error> {
-        let others = || self.peers.iter().find_map(|peer| peer.store.loss());
-        self.leader_loss().or_else(others)
+    pub(crate) fn outage_cause(&self) -> Option<Error> {
+        let others = || self.peers.iter().find_map(|peer| peer.store.outage_cause());
+        self.leader_outage_cause().or_else(others)
     }
 
     /// The peers on TiFlash stores, which get no key-value requests.
@@ -233,7 +235,8 @@ impl CachedRegion {
         self.leader.load(Acquire) as usize
     }
 
-    /// The index of the peer whose store last forwarded to the leader, while that is unreachable.
+    /// The index of the peer whose store last forwarded to the leader, while the leader is
+    /// unreachable.
     pub(crate) fn proxy_index(&self) -> Option<usize> {
         let index = self.proxy.load(Relaxed);
         (index != NO_PROXY).then_some(index as usize)
@@ -247,7 +250,7 @@ impl CachedRegion {
         }
     }
 
-    /// Whether the leader is known. Without one the first peer is tried as such.
+    /// Whether the leader is known. If not, the first peer is tried as the leader.
     pub(crate) fn has_leader(&self) -> bool {
         !self.has_flag(Flag::Leaderless)
     }
@@ -404,7 +407,7 @@ impl CachedRegion {
 /// The reload state of a region that is still valid. (client-go: `syncFlags`)
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Flag {
-    /// Lookups do not renew its TTL.
+    /// Lookups do not renew the region's TTL.
     ExpireAfterTtl = 1,
     /// A reload is pending: the next sweep of the cache sets `DelayedReady`.
     DelayedPending = 2,

@@ -29,14 +29,15 @@ pub(crate) struct StoreEntry {
     health: Arc<StoreHealth>,
     /// The requests in flight, counted only if there is a limit.
     in_flight: Gauge,
-    /// The share of that limit for the requests of change feeds. It counts requests, not bytes.
+    /// The share of `stores.max_in_flight` for the requests of change feeds. It counts requests,
+    /// not bytes.
     feed_slots: OnceLock<ByteLimit>,
     /// The time at which the store expects an empty queue, in nanoseconds on the driver's clock.
     busy_until: AtomicU64,
     /// The endpoint that PD named first. Few stores ever move, so requests can borrow it without
     /// the lock.
     first_endpoint: OnceLock<Arc<Endpoint>>,
-    /// Whether the store has moved, or was removed, since.
+    /// Whether the store has moved, or was removed, since `first_endpoint` was set.
     has_moved: AtomicBool,
     /// The last heartbeat that PD has reported, in Unix nanoseconds; 0 for none. It is not in
     /// [`StoreMeta`], which seldom changes.
@@ -173,7 +174,8 @@ impl StoreEntry {
         self.is_offline.load(Ordering::Relaxed)
     }
 
-    /// Whether its reads at the maximum timestamp are known to see every acknowledged commit.
+    /// Whether the store's reads at the maximum timestamp are known to see every acknowledged
+    /// commit.
     pub(crate) fn has_safe_latest_reads(&self) -> bool {
         plant!(LatestFromOldStore => true);
         self.has_safe_latest_reads.load(Ordering::Acquire)
@@ -189,13 +191,15 @@ impl StoreEntry {
         wanted.is_empty() || self.record.read().meta.has_labels(wanted)
     }
 
-    /// The number of the store's failures. A peer that was cached at another count is stale.
+    /// The number of the store's failures. If a peer was cached at another count, the store has
+    /// failed since.
     pub(crate) fn fail_epoch(&self) -> u32 {
         self.fail_epoch.load(Ordering::Acquire)
     }
 
     /// Records the failure of a request that was sent at fail epoch `seen`. Of concurrent failures
-    /// only the first counts, and returns `true`. (client-go: `invalidateReplicaStore`)
+    /// only the first counts, and returns `true`. That failure also marks the store as slow, and
+    /// for a check with PD. (client-go: `invalidateReplicaStore`)
     pub(crate) fn fail(&self, seen: u32, now: Instant) -> bool {
         let first = self
             .fail_epoch
@@ -220,7 +224,7 @@ impl StoreEntry {
 
     /// Records the result of a health check that takes no time.
     #[cfg(test)]
-    pub(crate) fn on_probed(&self, found: Liveness, now: Instant) -> crate::health::Probed {
+    pub(crate) fn on_probed(&self, found: Liveness, now: Instant) -> crate::health::LivenessChange {
         let signal = match found {
             Liveness::Reachable => Signal::CheckPassed { began: now },
             _ => Signal::CheckFailed {
@@ -232,8 +236,8 @@ impl StoreEntry {
         self.health.on(signal, now)
     }
 
-    /// Records the start of a probe, if the store is [watched](Self::watched_since) and had none
-    /// within `gap`.
+    /// Records the start of a probe, if the store is [watched](Self::watched_since) and had no
+    /// probe within `gap`.
     pub(crate) fn claim_probe(&self, now: Instant, gap: Duration) -> Option<DueProbe> {
         plant!(LostStoreUnwatched => None);
         let probe = self.health.claim_probe(now, gap)?;
@@ -258,7 +262,7 @@ impl StoreEntry {
 
     /// The error for a request to this store that got no response in time.
     pub(crate) fn timeout_error(&self) -> Error {
-        self.loss().unwrap_or_else(|| self.no_response())
+        self.outage_cause().unwrap_or_else(|| self.no_response())
     }
 
     /// The error of a request that was sent to the store.
@@ -279,8 +283,8 @@ impl StoreEntry {
     }
 
     /// The cause of the store's outage, if it is not reachable.
-    pub(crate) fn loss(&self) -> Option<Error> {
-        self.health.loss()
+    pub(crate) fn outage_cause(&self) -> Option<Error> {
+        self.health.outage_cause()
     }
 
     /// Marks the store for a check with PD; `false` if it is marked already, unresolved or removed.
@@ -302,7 +306,7 @@ impl StoreEntry {
     ///
     /// # Errors
     ///
-    /// [`Error::TooManyRequests`]: there are `limit` already.
+    /// [`Error::TooManyRequests`]: `limit` requests are in flight already.
     pub(crate) fn count_in_flight(&self, limit: NonZeroU32) -> Result<Counted> {
         let limit = limit.get();
         let counted = self.in_flight.try_increment(limit as usize);
@@ -330,7 +334,7 @@ impl StoreEntry {
         Instant::from_nanos(self.busy_until.load(Ordering::Relaxed)).since(now)
     }
 
-    /// The features that it lacks; none once it is removed.
+    /// The features that the store lacks; none once the store is removed.
     fn missing(&self) -> Missing {
         let record = self.record.read();
         match record.state {
@@ -391,7 +395,7 @@ impl StoreEntry {
             return;
         }
         if record.state != ResolveState::Unresolved {
-            // Makes its cached peers stale.
+            // The store now counts as failed in all cached regions.
             self.fail_epoch.fetch_add(1, Ordering::AcqRel);
         }
         self.has_moved.store(true, Ordering::Release);
@@ -450,11 +454,11 @@ pub(crate) struct StoreTable {
     /// The features that any store may lack.
     missing: AtomicMissing,
     /// Held while stores and `missing` are changed.
-    updates: Mutex<Updates>,
+    updates: Mutex<StoreListState>,
 }
 
 #[derive(Debug, Default)]
-struct Updates {
+struct StoreListState {
     /// Whether PD has listed all stores recently.
     is_listed: bool,
     /// Whether PD's last list of all stores is too old to rely on.
@@ -513,7 +517,7 @@ impl StoreTable {
         entry.resolve(meta);
     }
 
-    fn recompute_missing(&self, updates: &Updates) {
+    fn recompute_missing(&self, updates: &StoreListState) {
         let unlisted = (!updates.is_listed).then(Missing::in_unknown_version);
         let stores = self.stores.read();
         let known = stores.values().map(|store| store.missing());

@@ -1,5 +1,5 @@
 use super::*;
-use crate::health::Probed;
+use crate::health::LivenessChange;
 
 fn pd_store(id: u64, address: &str, labels: &[(&str, &str)]) -> metapb::Store {
     metapb::Store {
@@ -174,17 +174,17 @@ fn failures_at_the_same_fail_epoch_count_once() {
 fn probes_report_the_start_and_the_end_of_an_outage_once() {
     let store = StoreEntry::new(1);
     let probe = |found| store.on_probed(found, NOW);
-    let lost = || Probed::Lost(store.timeout_error());
-    assert_eq!(probe(Liveness::Reachable), Probed::Unchanged);
+    let lost = || LivenessChange::Lost(store.timeout_error());
+    assert_eq!(probe(Liveness::Reachable), LivenessChange::Unchanged);
     assert_eq!(probe(Liveness::Unknown), lost());
-    assert_eq!(probe(Liveness::Unreachable), Probed::Unchanged);
+    assert_eq!(probe(Liveness::Unreachable), LivenessChange::Unchanged);
     assert_eq!(store.liveness(), Liveness::Unreachable);
-    assert!(store.loss().is_some() && store.watched_since() == Some(NOW));
+    assert!(store.outage_cause().is_some() && store.watched_since() == Some(NOW));
 
     let later = NOW + Duration::from_secs(3);
     let back = store.on_probed(Liveness::Reachable, later);
-    assert_eq!(back, Probed::Back(Duration::from_secs(3)));
-    assert_eq!(store.loss(), None);
+    assert_eq!(back, LivenessChange::Back(Duration::from_secs(3)));
+    assert_eq!(store.outage_cause(), None);
     assert_eq!(store.watched_since(), None);
     assert_eq!(store.on_probed(Liveness::Unreachable, later), lost());
 }
@@ -224,7 +224,7 @@ fn a_store_that_returns_from_tombstone_is_reachable() {
     assert_eq!(store.watched_since(), None);
     stores.resolve(1, Some(&up));
     assert_eq!(
-        (store.liveness(), store.loss()),
+        (store.liveness(), store.outage_cause()),
         (Liveness::Reachable, None)
     );
 }

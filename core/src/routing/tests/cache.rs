@@ -271,7 +271,7 @@ fn reloading_the_same_epoch_updates_the_cached_entry() {
     let old = f.region(1);
     old.set_flag(Flag::DelayedPending);
     f.stores.get(2).unwrap().fail(0, at(0));
-    assert!(old.peers()[1].is_stale());
+    assert!(old.peers()[1].has_failed_store());
     let mut again = data(1, "", "", 1, 1);
     again.leader = Some(peer(1, 3));
     again.buckets = Some(Arc::new(Buckets::new(4, vec!["g".into()])));
@@ -281,7 +281,7 @@ fn reloading_the_same_epoch_updates_the_cached_entry() {
     assert!(Arc::ptr_eq(&kept, &old));
     assert_eq!(old.leader_index(), 2);
     assert_eq!(old.buckets().map(|buckets| buckets.version()), Some(4));
-    assert!(!old.has_flag(Flag::DelayedPending) && !old.peers()[1].is_stale());
+    assert!(!old.has_flag(Flag::DelayedPending) && !old.peers()[1].has_failed_store());
     assert_eq!(f.hit("a", 17_000), Some(1));
 }
 
@@ -423,11 +423,11 @@ fn a_peer_on_an_unresolved_store_is_omitted_until_the_ttl_expires() {
 fn send_failed_invalidates_regions_in_the_same_store() {
     let f = Fixture::cut(&["", "g", ""]);
     f.stores.get(2).unwrap().fail(0, at(0));
-    assert!(f.region(1).peers()[1].is_stale() && f.region(2).peers()[1].is_stale());
-    assert!(!f.region(1).peers()[0].is_stale());
+    assert!(f.region(1).peers()[1].has_failed_store() && f.region(2).peers()[1].has_failed_store());
+    assert!(!f.region(1).peers()[0].has_failed_store());
     // A peer that becomes the leader is no longer stale.
     f.region(1).switch_leader(1);
-    assert!(!f.region(1).peers()[1].is_stale());
+    assert!(!f.region(1).peers()[1].has_failed_store());
 }
 
 #[test]

@@ -29,8 +29,8 @@ fn to_leader() -> Route {
         has_attempt_timeout: false,
         has_busy_threshold: false,
         is_batched: false,
-        is_repeated: false,
-        hint: Hint::Foreign,
+        has_had_fast_retry: false,
+        hint: None,
     }
 }
 
@@ -47,7 +47,7 @@ fn to_follower() -> Route {
 
 fn hinted(hint: Hint) -> Route {
     Route {
-        hint,
+        hint: Some(hint),
         ..to_leader()
     }
 }
@@ -109,7 +109,7 @@ fn every_region_error_has_its_verdict() {
         ..threshold
     };
     let repeated = Route {
-        is_repeated: true,
+        has_had_fast_retry: true,
         ..leader
     };
     let miss = Backoff(RegionMiss);

@@ -6,7 +6,7 @@
 //! the next sixteen bytes of each key, as two words. A search reads a few cache lines that are
 //! fetched together, the second word only if the first is equal, and a whole key only if both are.
 //! A tree that compares whole keys has one memory access per comparison, which dominates a lookup
-//! among a million regions. It has only the operations that the region index needs.
+//! among a million regions. This map has only the operations that the region index needs.
 //!
 //! With 100,000 and 1,000,000 cached regions, a get of 64 callers needs 39 and 58 % more CPU time
 //! with a `BTreeMap`, and 10 and 13 % more if its keys are inline. These are medians of rounds that
@@ -195,7 +195,7 @@ enum Body<T> {
 enum Put<T> {
     Done,
     Replaced(T),
-    /// The node was full. This one goes to its right.
+    /// The node was full. The new node in this variant becomes its right sibling.
     Split(Box<Node<T>>),
 }
 
@@ -250,8 +250,8 @@ impl<T: Keyed> Node<T> {
     /// The number of keys before the bound.
     fn rank(&self, probe: &Probe<'_>, bound: Bound) -> usize {
         let equal = match self.heads.search(probe) {
-            Ok(rank) => return rank,
-            Err(equal) => equal,
+            HeadSearch::Rank(rank) => return rank,
+            HeadSearch::EqualHeads(equal) => equal,
         };
         // Only the keys whose head and tail equal the probe's have to be read.
         let mut indexes = self
@@ -464,8 +464,12 @@ impl<T: Keyed> Node<T> {
 
 /// Prefetches the items of a leaf while its heads are being loaded.
 fn prefetch<T>(items: &[Option<T>; FANOUT]) {
-    let of_each_line = items.iter().step_by(WORDS_PER_LINE);
-    black_box(of_each_line.filter(|item| item.is_some()).count());
+    let first_item_of_each_line = items.iter().step_by(WORDS_PER_LINE);
+    black_box(
+        first_item_of_each_line
+            .filter(|item| item.is_some())
+            .count(),
+    );
 }
 
 /// The index at which a full node splits for an insertion at `index`. Ascending keys fill their
@@ -528,6 +532,14 @@ struct Tails([u64; FANOUT]);
 #[repr(align(64))]
 struct Lines([u64; FANOUT]);
 
+/// The result of a search among the [`Heads`] of a node.
+enum HeadSearch {
+    /// This number of keys is before the probe, and no key equals it.
+    Rank(usize),
+    /// The keys at these indexes have the head of the probe, so their later bytes decide.
+    EqualHeads(Range<usize>),
+}
+
 impl Default for Heads {
     fn default() -> Self {
         Heads {
@@ -577,19 +589,21 @@ impl Heads {
         usize::from(self.prefix_len)
     }
 
-    /// The number of keys before the probe, or as the error the range of those that may be equal.
-    fn search(&self, probe: &Probe<'_>) -> Result<usize, Range<usize>> {
+    /// Locates the probe by the common prefix and the heads, without reading any key.
+    fn search(&self, probe: &Probe<'_>) -> HeadSearch {
         match self.compare_prefix(probe) {
-            Ordering::Less => return Ok(0),
-            Ordering::Greater => return Ok(self.len()),
+            Ordering::Less => return HeadSearch::Rank(0),
+            Ordering::Greater => return HeadSearch::Rank(self.len()),
             Ordering::Equal => {}
         }
         let word = probe.word(self.prefix_len());
         let rank = self.count_until(word);
         let before = &self.words.0[..rank];
         match before.last() {
-            Some(last) if *last == word => Err(before.partition_point(|other| *other < word)..rank),
-            _ => Ok(rank),
+            Some(last) if *last == word => {
+                HeadSearch::EqualHeads(before.partition_point(|other| *other < word)..rank)
+            }
+            _ => HeadSearch::Rank(rank),
         }
     }
 

@@ -41,8 +41,9 @@ pub(super) struct TxnAttempts<'a> {
     members: Option<&'a dyn AttemptMembers>,
     machine: AttemptMachine,
     conflicts: Conflicts,
-    /// A timestamp from before its wait for a turn, with which nothing was sent but reads.
-    arrival: Option<Timestamp>,
+    /// A timestamp from before the call's wait for a turn. It has not been used for a lock or a
+    /// write.
+    arrival_ts: Option<Timestamp>,
     /// The scanned ranges in which the last serializable attempt has written.
     ranges: Vec<KeyRange>,
     /// The options of the last attempt, with those that the closure has set.
@@ -102,7 +103,7 @@ impl<'a> TxnAttempts<'a> {
             members,
             machine: AttemptMachine::new(kind, schedule, io.now()),
             conflicts: Conflicts::default(),
-            arrival: None,
+            arrival_ts: None,
             ranges: Vec::new(),
             call_options: None,
             reservation: None,
@@ -116,7 +117,7 @@ impl<'a> TxnAttempts<'a> {
         match &mut error {
             Error::DeadlineExceeded(exceeded) => {
                 let shared = self.turns.share_cause(exceeded.last.take());
-                exceeded.last = shared.or_else(|| self.store_loss());
+                exceeded.last = shared.or_else(|| self.store_outage_cause());
             }
             Error::Undetermined(commit) => {
                 self.turns.share_cause(match &commit.cause {
@@ -130,10 +131,10 @@ impl<'a> TxnAttempts<'a> {
     }
 
     /// The error of an unreachable store that has one of its keys.
-    fn store_loss(&self) -> Option<Error> {
+    fn store_outage_cause(&self) -> Option<Error> {
         let regions = &self.client.shared.cluster.regions;
         let mut keys = self.machine.keys().all.iter().take(TURN_KEYS_MAX);
-        keys.find_map(|key| regions.cached(key)?.leader_loss())
+        keys.find_map(|key| regions.cached(key)?.leader_outage_cause())
     }
 
     /// Passes an event to the machine, and returns the next step.

@@ -50,7 +50,7 @@ impl<'a> GroupedCall<'a> {
         }))
     }
 
-    /// Whether it has met other calls. If not, it runs alone.
+    /// Whether the call has met concurrent calls. If not, it runs alone.
     pub(in crate::api::transact) fn has_queue(&self) -> bool {
         self.registration.queue.is_some()
     }
@@ -163,7 +163,7 @@ impl QueuedCall<'_> {
                 value,
                 is_committed: true,
             }),
-            // A group may still serve it.
+            // The call's own read has failed, but a group may still read the key for it.
             Err(_) => Poll::Pending,
         }
     }
@@ -196,8 +196,9 @@ impl QueuedCall<'_> {
 
         let cluster = &self.client.shared.cluster;
         let region = cluster.regions.cached(self.key);
-        let lost_leader = region.and_then(|region| region.leader_loss());
-        facts.lost_server = lost_leader.or_else(|| cluster.pd.is_lost().then(|| cluster.pd.loss()));
+        let lost_leader = region.and_then(|region| region.leader_outage_cause());
+        facts.lost_server =
+            lost_leader.or_else(|| cluster.pd.is_lost().then(|| cluster.pd.outage_cause()));
         facts.turn_cause = self.client.shared.key_turns.last_cause(self.key);
 
         match facts.cause() {
@@ -205,7 +206,7 @@ impl QueuedCall<'_> {
                 Error::DeadlineExceeded(Box::new(DeadlineExceeded::new(Why::Turn, 0, conflict)))
             }
             TimeoutCause::Failure(failure) => error.or_last(|| failure),
-            TimeoutCause::Pd => error.or_last(|| cluster.pd.loss()),
+            TimeoutCause::Pd => error.or_last(|| cluster.pd.outage_cause()),
             TimeoutCause::Store => {
                 // A commit knows which of its requests is overdue.
                 let error = match commit {

@@ -155,7 +155,7 @@ fn send_fail_invalidate_regions_in_same_store() {
     assert_eq!(world.cached(), [1, 2]);
     world.servers().stopped.insert(1);
     assert_eq!(world.read("a", Leader), [1, 2]);
-    assert!(world.locate("x").peers()[0].is_stale());
+    assert!(world.locate("x").peers()[0].has_failed_store());
     assert_eq!((world.read("x", Leader), world.lookups()), (vec![2], 2));
     world.sleep(10_001);
     world.locate("x");

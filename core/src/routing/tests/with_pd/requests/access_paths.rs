@@ -188,7 +188,7 @@ fn replica_read_access_path_by_proxy_case() {
     let region = sender.world.locate("key");
     sender.stores.fail_with("D,W,W");
     sender.send_to(&region, "read");
-    assert!(region.peers()[0].is_stale());
+    assert!(region.peers()[0].has_failed_store());
 }
 
 /// (client-go: TestReplicaReadAccessPathByLearnerCase)

@@ -73,7 +73,7 @@ fn no_reload_region_when_ctx_canceled() {
 #[track_caller]
 fn assert_undisturbed(sender: &Sender) {
     let store = sender.world.store(1);
-    assert_eq!((store.fail_epoch(), store.loss()), (0, None));
+    assert_eq!((store.fail_epoch(), store.outage_cause()), (0, None));
     sender.expect("put", "1L", "ok");
     assert_eq!(sender.world.lookups(), 1);
 }

@@ -206,9 +206,9 @@ fn access_follower_after_1_tikv_down() {
         assert_eq!(report.end, "ok");
     }
     // The followers are stale only in the region that was loaded before they failed.
-    let assert_followers = |region: &CachedRegion, is_stale: bool| {
+    let assert_followers = |region: &CachedRegion, has_failed: bool| {
         for follower in &region.peers()[1..] {
-            assert_eq!(follower.is_stale(), is_stale);
+            assert_eq!(follower.has_failed_store(), has_failed);
             assert_eq!(follower.store.liveness(), Liveness::Unreachable);
         }
     };
