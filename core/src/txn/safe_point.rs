@@ -194,7 +194,7 @@ impl SafePoint {
             let call = call.split().with_deadline(end(is_young));
             match self.load_with_retries(&call, cluster).await {
                 Err(error) if is_young && error.is_temporary() => {}
-                loaded => loaded.map_err(|error| error.or_last(|| cluster.pd.loss()))?,
+                loaded => loaded.map_err(|error| error.or_last(|| cluster.pd.outage_cause()))?,
             }
         }
         Ok(*self.known.lock())

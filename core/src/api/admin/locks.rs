@@ -14,7 +14,7 @@ use crate::base::{Key, KeyRange, Result, Timestamp, boxed};
 use crate::call::counted;
 use crate::dispatch::ClientHandle;
 use crate::txn::lock::status::LockHolderStatus;
-use crate::txn::lock::verdict::LockCaller;
+use crate::txn::lock::verdict::{LockCaller, ReadScope};
 use crate::txn::lock::{LockKind, TxnLock};
 use crate::txn::lock_scan::LockScanner;
 use crate::txn::resolver::Resolved;
@@ -222,14 +222,14 @@ impl Locks {
     ///
     /// Expired locks may still be removed.
     pub async fn status(&self, lock: &Lock) -> Result<TxnStatus> {
-        let (status, _ttl) = self.status_of(&lock.0).await?;
+        let (status, _ttl) = self.holder_status(&lock.0).await?;
         Ok(status)
     }
 
     /// Returns the [`status`](Self::status) of a transaction, and its time to live if it still has
-    /// a lock that others must wait for. Like [`Lock::ttl`], it counts from the start timestamp. It
-    /// is that of the primary lock, which is the only one that heartbeats extend. (client-go:
-    /// `TxnStatus.TTL`)
+    /// a lock that others must wait for. Like [`Lock::ttl`], the time to live counts from the start
+    /// timestamp. It comes from the primary lock, which is the only lock that heartbeats extend.
+    /// (client-go: `TxnStatus.TTL`)
     ///
     /// # Errors
     ///
@@ -239,7 +239,7 @@ impl Locks {
     ///
     /// Expired locks may still be removed.
     pub async fn status_with_ttl(&self, lock: &Lock) -> Result<(TxnStatus, Option<Duration>)> {
-        self.status_of(&lock.0).await
+        self.holder_status(&lock.0).await
     }
 
     /// Resolves the locks that a write of the transaction `start_ts` has met: removes those of
@@ -277,7 +277,7 @@ impl Locks {
     }
 
     /// Removes each of these locks whose transaction has ended or expired, and returns the start
-    /// timestamps of the other transactions. Up to 32 are checked at once.
+    /// timestamps of the other transactions. Up to 32 transactions are checked at once.
     ///
     /// # Errors
     ///
@@ -341,7 +341,7 @@ impl Locks {
         let locks = locks.into_iter().map(|lock| lock.0).collect();
         let caller = LockCaller::Reader {
             ts: version,
-            lite: false,
+            scope: ReadScope::ManyKeys,
         };
         let resolved = self.resolve_blocking(caller, locks).await?;
         Ok(ResolvedLocks {
@@ -354,7 +354,7 @@ impl Locks {
 
 /// Implementations without type parameters, so that they are compiled once.
 impl Locks {
-    fn status_of<'a>(
+    fn holder_status<'a>(
         &'a self,
         lock: &'a TxnLock,
     ) -> BoxFuture<'a, Result<(TxnStatus, Option<Duration>)>> {

@@ -143,7 +143,8 @@ impl MemBuffer {
     }
 
     /// As [`MemBuffer::put_with_flags`], but a value of 4 KiB and more is kept instead of copied.
-    /// The allocation that it is a slice of then lives as long as the buffer keeps the value.
+    /// If the value is a slice of a larger allocation, that allocation lives as long as the buffer
+    /// keeps the value.
     pub fn put_shared(&mut self, key: &[u8], value: &Bytes, ops: &[FlagOp]) -> Result<()> {
         self.write(key, EntryChange::Value(ArenaInput::Shared(value)), ops)
     }
@@ -222,8 +223,9 @@ impl MemBuffer {
         self.check_total(writes.iter().map(|(key, value)| (&**key, len(value))))
     }
 
-    /// As [`check_writes`](Self::check_writes) for the start of a batch, if that alone is too
-    /// large. Otherwise its later writes may still free enough of the buffer.
+    /// As [`check_writes`](Self::check_writes) for the start of a batch, if these writes alone
+    /// exceed the total limit. Otherwise the batch's later writes may still free enough of the
+    /// buffer.
     pub(crate) fn check_batch_start(&self, writes: &[KeyWrite]) -> Result<()> {
         let bytes = writes.iter().map(write_len).fold(0, usize::saturating_add);
         if bytes > self.total_limit {
@@ -341,8 +343,8 @@ impl MemBuffer {
         }
 
         // Numbers of entries and records are 32 bits wide. Half of them are left for a batch.
-        let most = self.table.len().max(self.log.end() as usize);
-        if most >= u32::MAX as usize / 2 {
+        let used_numbers = self.table.len().max(self.log.end() as usize);
+        if used_numbers >= u32::MAX as usize / 2 {
             return Err(Error::TransactionTooLarge {
                 size: self.size,
                 limit: self.size,
@@ -364,8 +366,8 @@ impl MemBuffer {
         let last = writes.collect::<BTreeMap<_, _>>();
         let mut size = self.size;
         for (key, len) in last {
-            let held = self.entry(key).map_or(0, |it| key.len() + it.value_len());
-            size = size - held + key.len() + len;
+            let old_size = self.entry(key).map_or(0, |it| key.len() + it.value_len());
+            size = size - old_size + key.len() + len;
         }
         self.check_size(size)
     }

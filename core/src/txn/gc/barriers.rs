@@ -133,7 +133,7 @@ impl Collector {
         let permit = self.barriers.key_queues.enter(name.into());
         let pd = &self.handle.cluster.pd;
         let waited = call.wait(Why::Response, permit.wait()).await;
-        waited.map_err(|error| error.or_last(|| pd.loss()))?;
+        waited.map_err(|error| error.or_last(|| pd.outage_cause()))?;
 
         if self.owner == BarrierOwner::RunningFeed {
             return self.store_barrier(name, at, ttl).await.map(|()| permit);

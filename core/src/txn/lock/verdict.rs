@@ -11,17 +11,22 @@ use crate::plant;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LockCaller {
     /// A read of the version `ts`.
-    Reader {
-        ts: Timestamp,
-        /// Whether only the locks that were met are worth cleaning up.
-        lite: bool,
-    },
+    Reader { ts: Timestamp, scope: ReadScope },
     /// A write of the transaction that began at `start_ts`.
     Writer { start_ts: Timestamp },
     /// A scan of locks, or a status check of one. It leaves open transactions alone.
     Inspector,
     /// A scan of locks that ends transactions before their locks expire.
     RollBackOpen,
+}
+
+/// The extent of a read, which decides how many locks are worth cleaning up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReadScope {
+    /// A point get. Only the locks that the read has met are cleaned up. (client-go: `lite`)
+    OneKey,
+    /// Any other read. The locks of a large transaction are cleaned up in the whole region.
+    ManyKeys,
 }
 
 impl LockCaller {
@@ -35,8 +40,8 @@ impl LockCaller {
     }
 
     /// Whether each lock must be named in a request. A request for a whole region misses the locks
-    /// that a split has moved. Reads and writes meet them again; a scan does not, and GC would
-    /// remove the record of their commit.
+    /// that a split has moved. Reads and writes meet those locks again. A scan of locks does not,
+    /// and GC would remove the record of their commit.
     pub(crate) fn resolves_by_key(self) -> bool {
         matches!(self, LockCaller::Inspector | LockCaller::RollBackOpen)
     }
@@ -44,6 +49,21 @@ impl LockCaller {
     pub(crate) fn is_reader(self) -> bool {
         matches!(self, LockCaller::Reader { .. })
     }
+
+    pub(crate) fn is_point_reader(self) -> bool {
+        matches!(self, LockCaller::Reader { scope, .. } if scope == ReadScope::OneKey)
+    }
+}
+
+/// The origin of a transaction's status.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StatusSource {
+    /// A `CheckTxnStatus` request, which also resolves the primary lock if possible.
+    Primary,
+    /// The cache of ended transactions. No request was sent.
+    Cache,
+    /// The recovery of an async commit, which has checked the secondaries.
+    Recovery,
 }
 
 /// The way to clean up a lock.
@@ -114,15 +134,17 @@ impl LowResolution {
     }
 }
 
-/// Decides on a lock whose transaction has `status`. `async_commit_ended` means that its
-/// secondaries have been checked, so that an async-commit primary counts like any other. A
-/// transaction with `lite_threshold` keys in the region is cleaned up by region instead of by key.
+/// Decides on a lock whose transaction has `status`.
+///
+/// If the status is from a [recovery](StatusSource::Recovery), an async-commit primary counts like
+/// any other primary. If the transaction has at least `lite_threshold` keys in the region, its
+/// locks are cleaned up by region instead of by key.
 pub(crate) fn judge(
     lock: &TxnLock,
     status: &LockHolderStatus,
     caller: LockCaller,
     now: LowResolution,
-    async_commit_ended: bool,
+    source: StatusSource,
     lite_threshold: u64,
 ) -> (LockCleanup, LockAction) {
     plant!(
@@ -140,7 +162,7 @@ pub(crate) fn judge(
                 .as_ref()
                 .is_some_and(|primary| primary.use_async_commit);
             let may_end = wait == 0 || caller == LockCaller::RollBackOpen;
-            if is_async && !async_commit_ended && may_end {
+            if is_async && source != StatusSource::Recovery && may_end {
                 return (async_commit_cleanup(), LockAction::Cleared);
             }
             return match caller {
@@ -165,20 +187,20 @@ pub(crate) fn judge(
 /// The least number of locks in a region for which a request for the whole region can save others.
 const SEVERAL_KEYS: u64 = 2;
 
-/// The number of keys in a region from which a transaction is cleaned up by region. `is_known`: its
-/// outcome was cached, so the client has met one of its locks before.
+/// The number of keys in a region from which a transaction is cleaned up by region.
 ///
-/// A writer that meets another expired lock of such a transaction would probably meet the rest too,
-/// and would need two more requests for each.
+/// If the status is from the cache, the client has met a lock of the transaction before. A writer
+/// that meets another expired lock of such a transaction would probably meet the rest too, and
+/// would need two more requests for each.
 pub(crate) fn lite_threshold(
     configured: u64,
     lock: &TxnLock,
     caller: LockCaller,
     now: LowResolution,
-    is_known: bool,
+    source: StatusSource,
 ) -> u64 {
     let has_expired = now.until_expired(lock.txn, lock.ttl_ms) == 0;
-    if is_known && has_expired && matches!(caller, LockCaller::Writer { .. }) {
+    if source == StatusSource::Cache && has_expired && matches!(caller, LockCaller::Writer { .. }) {
         return configured.min(SEVERAL_KEYS);
     }
     configured
@@ -192,10 +214,10 @@ fn async_commit_cleanup() -> LockCleanup {
 
 fn cleanup(lock: &TxnLock, outcome: TxnOutcome, caller: LockCaller, is_small: bool) -> LockCleanup {
     plant!(planted::skips_cleanup(caller.is_reader()).then_some(LockCleanup::Nothing));
-    let lite = matches!(caller, LockCaller::Reader { lite: true, .. }) || caller.resolves_by_key();
+    let is_by_key = caller.is_point_reader() || caller.resolves_by_key();
     match lock.kind {
         LockKind::Pessimistic => LockCleanup::PessimisticRollback,
-        LockKind::Prewrite if lite || is_small => LockCleanup::Key(outcome),
+        LockKind::Prewrite if is_by_key || is_small => LockCleanup::Key(outcome),
         LockKind::Prewrite => LockCleanup::Region(outcome),
     }
 }
@@ -225,6 +247,7 @@ fn read_action(ts: Timestamp, commit_ts: Timestamp) -> LockAction {
 mod tests {
     use tikv_proto::kvrpcpb::LockInfo;
 
+    use super::StatusSource::{Cache, Primary, Recovery};
     use super::*;
 
     const LITE_THRESHOLD: u64 = 512;
@@ -254,21 +277,26 @@ mod tests {
     #[test]
     fn a_writer_cleans_up_by_region_from_the_second_expired_lock_on() {
         let start_ts = Timestamp::ZERO;
-        for (caller, now_ms, is_known, expected) in [
-            (LockCaller::Writer { start_ts }, 1_050, true, 2),
-            (LockCaller::Writer { start_ts }, 1_049, true, LITE_THRESHOLD),
+        for (caller, now_ms, source, expected) in [
+            (LockCaller::Writer { start_ts }, 1_050, Cache, 2),
+            (
+                LockCaller::Writer { start_ts },
+                1_049,
+                Cache,
+                LITE_THRESHOLD,
+            ),
             (
                 LockCaller::Writer { start_ts },
                 1_050,
-                false,
+                Primary,
                 LITE_THRESHOLD,
             ),
-            (LockCaller::Inspector, 1_050, true, LITE_THRESHOLD),
+            (LockCaller::Inspector, 1_050, Cache, LITE_THRESHOLD),
         ] {
             let lock = lock(LockKind::Prewrite, 5);
             let now = LowResolution(now_ms);
-            let found = lite_threshold(LITE_THRESHOLD, &lock, caller, now, is_known);
-            assert_eq!(found, expected, "{caller:?} {now_ms} {is_known}");
+            let found = lite_threshold(LITE_THRESHOLD, &lock, caller, now, source);
+            assert_eq!(found, expected, "{caller:?} {now_ms} {source:?}");
         }
     }
 
@@ -289,7 +317,9 @@ mod tests {
         let committed = |physical| LockHolderStatus::Committed(at(physical));
         let ended = |physical| TxnOutcome::Committed(at(physical));
         let ts = at(1100);
-        let [reader, lite] = [false, true].map(|lite| LockCaller::Reader { ts, lite });
+        let reader_of = |scope| LockCaller::Reader { ts, scope };
+        let reader = reader_of(ReadScope::ManyKeys);
+        let point_get = reader_of(ReadScope::OneKey);
         let writer = LockCaller::Writer { start_ts: ts };
         let gc = LockCaller::RollBackOpen;
         let live = alive(50, false, false);
@@ -318,7 +348,7 @@ mod tests {
                 status,
                 caller,
                 LowResolution(now),
-                false,
+                Primary,
                 LITE_THRESHOLD,
             );
             assert_eq!(got, expected, "{lock:?} {status:?} {caller:?} at {now}");
@@ -328,7 +358,7 @@ mod tests {
             &live_async,
             writer,
             LowResolution(1050),
-            true,
+            Recovery,
             LITE_THRESHOLD,
         );
         assert_eq!(checked, (Nothing, Wait(0)));
@@ -340,7 +370,7 @@ mod tests {
             (&small, committed(1101), reader, Key(ended(1101)), Ignore),
             (&small, committed(1100), writer, Key(ended(1100)), Cleared),
             (&big, committed(1100), reader, Region(ended(1100)), Access),
-            (&big, committed(1100), lite, Key(ended(1100)), Access),
+            (&big, committed(1100), point_get, Key(ended(1100)), Access),
             (&small, RolledBack, reader, Key(undone), Ignore),
             (&big, RolledBack, writer, Region(undone), Cleared),
             // Pessimistic locks are only ever removed.
@@ -358,7 +388,7 @@ mod tests {
                 &status,
                 caller,
                 LowResolution(0),
-                false,
+                Primary,
                 LITE_THRESHOLD,
             );
             assert_eq!(got, (cleanup, action), "{lock:?} {status:?} {caller:?}");

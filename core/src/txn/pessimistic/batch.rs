@@ -55,9 +55,9 @@ pub(super) struct LockCall {
     /// Whether the caller has stopped waiting, or a part of the call has failed.
     pub(super) is_cancelled: AtomicBool,
     pub(super) abandoned: Abandoned,
-    /// Set by a later call that does not wait for this one any longer.
+    /// Set by a later call that does not wait for this call any longer.
     pub(super) stopped: Abandoned,
-    /// The keys that its requests may have locked.
+    /// The keys that the call's requests may have locked.
     pub(super) sent_keys: SentItems,
     pub(super) late: LateRequests,
     pub(super) task: Mutex<LockTask>,
@@ -70,7 +70,7 @@ pub(super) struct LockCall {
 pub(super) enum LockTask {
     #[default]
     Awaited,
-    /// Its caller has left, so it may still give up locks.
+    /// The caller has left, so the task may still give up locks.
     Abandoned(PendingRemoval),
     Ended,
 }
@@ -110,7 +110,7 @@ impl LockCall {
         self.with_conflicts(|met| met.checks_before_lock) == Some(true)
     }
 
-    /// Runs the transaction's check, if the call has met a conflict since the last one.
+    /// Runs the transaction's check, if the call has met a conflict since the last check.
     pub(super) async fn check_conflicts(&self) -> Result<()> {
         let conflict = self.with_conflicts(|met| met.take(self.locks.start_ts));
         let Some(mut conflict) = conflict.flatten() else {
@@ -172,13 +172,14 @@ pub(super) struct LockAttempts {
     cleared: Vec<TxnLock>,
     /// Whether the last request did not wait in TiKV, because it expected an abandoned lock.
     skips_wait: AtomicBool,
-    /// The number of such requests that have met locks.
+    /// The number of requests that have skipped the wait and have met locks.
     skipped_waits: usize,
     /// Whether the last locks that a request has met have a holder that is alive.
     has_met_live_lock: bool,
     /// Whether the last request was a [probe](super::conflicts).
     is_probe: AtomicBool,
-    /// Whether the lock for which the next request waits is noted, so that it needs no probe.
+    /// Whether the lock for which the next request waits is recorded as a conflict. If so, the
+    /// request needs no probe.
     has_noted_lock: bool,
 }
 
@@ -294,7 +295,8 @@ impl BatchWork for Locking<'_> {
         }
     }
 
-    /// The rollback should not overtake a request. One that takes longer is a late request.
+    /// The rollback should not overtake a request. A request that takes longer than [`OVERDUE`] is
+    /// handled as a late request.
     fn on_failure(&self, _: &Error) -> Option<Duration> {
         self.call.cancel();
         Some(OVERDUE)
@@ -314,12 +316,13 @@ impl BatchWork for Locking<'_> {
 }
 
 impl Locking<'_> {
-    /// The `wait_timeout` of a request that is sent `now`.
+    /// Returns the `wait_timeout` of a request that is sent `now`. Records in `attempts` whether
+    /// the request skips the wait, and whether it is a probe.
     fn wait_timeout(&self, attempts: &LockAttempts, now: Instant) -> i64 {
         let abandoned = &self.call.locks.services.resolver.abandoned;
         let timeout = self.call.wait.on_the_wire(now);
-        // Each key may have an abandoned lock. Locks beyond that are awaited, so that a store can't
-        // cause endless requests without a wait.
+        // Each key may have an abandoned lock. After more skipped waits than keys, requests wait
+        // again, so that a store can't cause endless requests without a wait.
         let skips_wait = abandoned.are_expected(now)
             && timeout != NO_WAIT
             && !attempts.has_met_live_lock
@@ -390,6 +393,8 @@ impl Locking<'_> {
         resolved.is_ok_and(|resolved| resolved.wait_ms.is_none())
     }
 
+    /// Records the locks of a batch in the table, and their values in the progress of the call.
+    /// Starts the heartbeats if the batch has locked the primary.
     fn on_locked(
         &self,
         batch: &Batch<LockAttempts>,
@@ -415,9 +420,9 @@ impl Locking<'_> {
         let keys = batch.items.iter().zip(&locked);
         let keys = keys.filter(|(_, found)| wanted.options.locks(found.exists));
         let keys = keys.map(|(item, _)| &wanted.keys[*item]);
-        let is_checked = locks.table().on_batch(keys, locked_at, wanted.is_forced);
+        let needs_commit_check = locks.table().on_batch(keys, locked_at, wanted.is_forced);
         let mut progress = call.progress.lock();
-        progress.may_have_missed_commit |= is_checked && !wanted.is_forced;
+        progress.may_have_missed_commit |= needs_commit_check && !wanted.is_forced;
         for (item, mut locked) in batch.items.iter().zip(locked) {
             locked.conflict_ts = locked.conflict_ts.max(progress.newest);
             progress.found[*item] = Some(locked);
@@ -466,7 +471,8 @@ impl Locking<'_> {
                 if wait.is_over(call.now()) && attempts.write_conflicts >= NEWER_VERSIONS_MAX {
                     return Err(Error::WriteConflict(conflict));
                 }
-                // The responses to a call that does not wait are always early, and it has a limit.
+                // The responses to a call that does not wait are always early. Such a call needs no
+                // backoff, because `NEWER_VERSIONS_MAX` limits its retries.
                 if backoff.is_some() && wait.is_over(call.now()) {
                     backoff = None;
                 }
@@ -522,7 +528,8 @@ impl Locking<'_> {
             Blocker::NewerVersion(newer) => {
                 call.with_conflicts(|met| {
                     met.on_commit(&newer.key, newer.conflict_commit_ts);
-                    // The check of another batch may have taken this one's lock during the wait.
+                    // The check of another batch may have taken this batch's recorded lock during
+                    // the wait.
                     if attempts.has_noted_lock {
                         met.on_lock(&newer.key, newer.conflict_start_ts);
                     }
@@ -537,7 +544,8 @@ impl Locking<'_> {
         Ok(())
     }
 
-    /// Fails with `cause` if the call or its transaction has ended, or fails as closed.
+    /// Fails with `cause` if the call or its transaction has ended, and with [`Error::Closed`] if
+    /// the client is closed.
     fn check_still_wanted(&self, cause: &Error) -> Result<()> {
         let locks = &self.call.locks;
         if locks.cluster().background.is_closed() {

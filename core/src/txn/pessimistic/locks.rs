@@ -53,7 +53,7 @@ pub(crate) struct TxnLocks {
     pub(crate) conflict_check: OnceLock<ConflictCheck>,
 }
 
-/// A lock call that has a task, for the calls behind it.
+/// The control that later calls have over a lock call that runs in a task.
 pub(super) trait RunningCall: Send + Sync {
     /// Treats the call as dropped. Returns the keys that it has locked so far.
     fn give_up(&self) -> Vec<Key>;
@@ -131,8 +131,9 @@ impl TxnLocks {
         }
     }
 
-    /// Ends the transaction. The returned future removes its locks, and waits for the running
-    /// calls and removals. `None`: there are none, or it has ended already.
+    /// Ends the transaction. The returned future removes its locks, and waits for the running calls
+    /// and removals. Returns `None` if there is nothing to remove or to wait for, or if the
+    /// transaction has already ended.
     pub(crate) fn roll_back(
         self: &Arc<Self>,
         call_options: Arc<CallOptions>,
@@ -170,9 +171,10 @@ impl TxnLocks {
     /// Starts to remove the locks of a transaction that is rolled back while calls are running.
     fn remove_early(self: &Arc<Self>, io: &Io<'_>, call_options: &Arc<CallOptions>) {
         let calls = self.running_calls();
-        // Their results are void, so they continue only while they make progress.
-        let of_calls = calls.iter().flat_map(|call| call.give_up()).collect();
-        let release = self.with(|table, buffer| table.all_locks(buffer, of_calls));
+        // The results of these calls are discarded, so the calls continue only while they make
+        // progress.
+        let keys_of_calls = calls.iter().flat_map(|call| call.give_up()).collect();
+        let release = self.with(|table, buffer| table.all_locks(buffer, keys_of_calls));
         self.remove_later(io, call_options, release);
     }
 
@@ -230,7 +232,7 @@ impl TxnLocks {
         let up_to = match release.up_to {
             Some(known) => known,
             None if has_ended => Timestamp::MAX,
-            None => boxed(self.above_all_locks(io, call_options)).await,
+            None => boxed(self.ts_above_all_locks(io, call_options)).await,
         };
         let rollback = Arc::new(LockRollback {
             cluster: self.cluster().clone(),
@@ -256,8 +258,9 @@ impl TxnLocks {
     }
 
     /// A `for_update_ts` that covers all present locks, even forced ones whose response was lost,
-    /// and that later locks can exceed. Without PD it is an estimate of PD's time.
-    async fn above_all_locks(&self, io: &Io<'_>, call_options: &CallOptions) -> Timestamp {
+    /// and that later locks can exceed. If PD does not respond in time, the result is an estimate
+    /// of PD's time.
+    async fn ts_above_all_locks(&self, io: &Io<'_>, call_options: &CallOptions) -> Timestamp {
         let mut call = Call::new(io, call_options, budget::TSO_MS).in_background();
         let oracle = &self.cluster().oracle;
         let end = io.now() + ROLLBACK_TS_WAIT_MAX;
@@ -289,7 +292,7 @@ impl TxnLocks {
     }
 
     /// Raises the `for_update_ts` above the rollbacks that may still arrive, without a request.
-    /// Not if that could be above PD's next timestamp, where reads are refused.
+    /// Does nothing if the new value could be above PD's next timestamp, where reads are refused.
     pub(super) fn pass_late_rollbacks(&self) {
         let mut table = self.table();
         let late = table.late_rollback_ts();
@@ -299,10 +302,12 @@ impl TxnLocks {
     }
 
     /// Returns the `for_update_ts` for requests, which is above that of each rollback that may
-    /// still arrive. A concurrent call may raise that of the transaction again at any time.
+    /// still arrive. A concurrent call may raise the transaction's `for_update_ts` again at any
+    /// time.
     ///
-    /// One that a store has calculated may be ahead of PD, and is replaced. With it, requests would
-    /// push later commits ahead of PD too, where a transaction that begins next does not see them.
+    /// If a store has calculated the `for_update_ts`, it may be ahead of PD, and is then replaced.
+    /// Otherwise requests would push later commits ahead of PD too, where a transaction that begins
+    /// next does not see them.
     pub(super) async fn reach_for_update_ts(&self, call: &mut Call<'_>) -> Result<Timestamp> {
         let wanted = self.for_update_ts();
         if wanted <= self.table().late_rollback_ts() {
@@ -336,8 +341,8 @@ impl TxnLocks {
         }
     }
 
-    /// As [`raise_to_now`](Self::raise_to_now), and waits until that is above every commit that the
-    /// locks have met, and every rollback that may still arrive.
+    /// As [`raise_to_now`](Self::raise_to_now), and waits until the new timestamp is above every
+    /// commit that the locks have met, and every rollback that may still arrive.
     pub(super) async fn renew_for_update_ts(&self, call: &mut Call<'_>) -> Result<Timestamp> {
         loop {
             // Read first: a concurrent call may store a later timestamp of PD meanwhile.
@@ -398,7 +403,7 @@ impl TxnLocks {
 }
 
 /// The removal of pessimistic locks up to a `for_update_ts`. After a failure, later locks have a
-/// higher one, so it is safe to send it again.
+/// higher `for_update_ts`, so it is safe to send the rollback again.
 struct LockRollback {
     cluster: Arc<Cluster>,
     start_ts: Timestamp,
@@ -407,7 +412,8 @@ struct LockRollback {
     up_to: Timestamp,
     /// Whether a copy of a request may still arrive.
     is_repeated: AtomicBool,
-    /// Whether each key is unlocked. Such a key is never sent again, since it may have a new lock.
+    /// Whether each key is unlocked. An unlocked key is never sent again, since it may have a new
+    /// lock.
     is_removed: Mutex<Vec<bool>>,
     /// The transaction, if it may take more locks.
     locks: Weak<TxnLocks>,

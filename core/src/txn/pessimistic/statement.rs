@@ -1,7 +1,8 @@
 //! The locks of one statement, which is run again if it has read old versions. No I/O.
 //!
-//! An attempt begins with the locks of the one before. It takes over those that it requests, and
-//! the others are released when it ends. (client-go: `aggressiveLockingContext`)
+//! An attempt begins with the locks of the previous attempt, and takes over the locks that it
+//! requests. The other locks are released when the attempt ends. (client-go:
+//! `aggressiveLockingContext`)
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,10 +19,10 @@ pub(super) struct Statement {
     pub(super) read_ts: Timestamp,
     /// Whether there was an attempt before.
     pub(super) is_retried: bool,
-    /// Whether the caller has finished or dropped it.
+    /// Whether the caller has finished or dropped the statement.
     is_dropped: bool,
-    /// The number of dropped statements whose locks are still to be released. The next one may have
-    /// begun since.
+    /// The number of dropped statements whose locks are still to be released. The next statement
+    /// may have begun since.
     cancellations: u32,
     /// The newest commit that this attempt has not read, among the keys that stay locked until the
     /// transaction ends.
@@ -38,11 +39,11 @@ pub(super) struct Held {
     pub(super) found: LockedValue,
     /// The primary that the lock names.
     pub(super) primary: Key,
-    /// The time of its request. It lives for the lock TTL from then on.
+    /// The send time of the lock's request. The lock lives for the lock TTL from then on.
     pub(super) sent_at: Instant,
-    /// Whether it stays until the transaction ends.
+    /// Whether the lock stays until the transaction ends.
     pub(super) is_permanent: bool,
-    /// Whether a later attempt may have given it another `for_update_ts` and primary.
+    /// Whether a later attempt may have given the lock another `for_update_ts` and primary.
     pub(super) is_rewritten: bool,
 }
 
@@ -65,7 +66,7 @@ impl Ending {
     }
 }
 
-/// The locks of an ended attempt, except for those that the next one may take over.
+/// The locks of an ended attempt, except for those that the next attempt may take over.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Settled {
     /// The keys that stay locked, and whether each has a value.
@@ -104,7 +105,7 @@ impl Statement {
         self.forget_read_conflict();
     }
 
-    /// Notes that the caller has dropped it. Its locks stay until [`Ending::Cancel`].
+    /// Notes that the caller has dropped the statement. Its locks stay until [`Ending::Cancel`].
     pub(super) fn on_drop(&mut self) {
         self.is_dropped = true;
         self.cancellations += 1;
@@ -156,7 +157,8 @@ impl Statement {
         self.current.insert(key, held);
     }
 
-    /// Removes a key from the locks of the previous attempt. Returns whether it held one.
+    /// Removes a key from the locks of the previous attempt. Returns whether that attempt had
+    /// locked the key.
     pub(super) fn remove_previous(&mut self, key: &Key) -> bool {
         self.previous.remove(key).is_some()
     }
@@ -177,9 +179,9 @@ impl Statement {
         }
     }
 
-    /// Takes over a lock from the attempt before, without a request. `None`: it has to be requested
-    /// again, because it names another primary, was rewritten, may have expired, or because more
-    /// has to be known of the key.
+    /// Takes over a lock from the attempt before, without a request. Returns `None` if the lock has
+    /// to be requested again: it names another primary, was rewritten or may have expired, or the
+    /// known state of the key does not satisfy `options`.
     pub(super) fn take_over(
         &mut self,
         key: &Key,

@@ -7,7 +7,7 @@ use tikv_proto::kvrpcpb;
 
 use super::cleanup::{Cleanups, copy_keys, count_task};
 use super::late_prewrites::may_ignore_rollbacks;
-use super::status::PrimaryRecord;
+use super::status::{AsyncPrimary, PrimaryRecord};
 use super::{LockResolver, SecondaryCheckKey};
 use crate::backoff::budget;
 use crate::base::{BackoffKind, Error, Key, Mutex, Result, Timestamp, Why, boxed};
@@ -30,7 +30,8 @@ const WAIT_MAX: Duration = Duration::from_millis(4 * SHARED_MS);
 
 impl LockResolver {
     /// Determines the outcome of an async commit with an expired primary from its secondaries.
-    /// Concurrent callers share the requests. All its keys are cleaned up in the background.
+    /// Concurrent callers share the requests. All keys of the transaction are cleaned up in the
+    /// background.
     pub(super) async fn end_async_commit(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -73,7 +74,7 @@ impl LockResolver {
                 Err(Error::DeadlineExceeded(_)) => {
                     call.back_off(BackoffKind::TxnLock, cause()).await?;
                     // The owner may have ended the transaction meanwhile.
-                    match boxed(self.status_of(call, lock, caller, false)).await? {
+                    match boxed(self.status_of(call, lock, caller, AsyncPrimary::Keep)).await? {
                         LockHolderStatus::Alive { .. } => continue,
                         ended => Ok(ended),
                     }
@@ -84,7 +85,10 @@ impl LockResolver {
                     Some(status) => Ok(status),
                     // A secondary was prewritten without async commit, so the primary decides after
                     // all.
-                    None => self.status_of(call, lock, caller, true).await,
+                    None => {
+                        self.status_of(call, lock, caller, AsyncPrimary::TreatAsTwoPhase)
+                            .await
+                    }
                 },
             };
         }
@@ -100,15 +104,15 @@ impl LockResolver {
         let _counted = count_task(&io, "check_secondaries");
         copy_keys(&mut primary);
 
-        // By then the last caller has stopped waiting. Later ones may still use the result.
+        // By then the last caller has stopped waiting. Later callers may still use the result.
         let abandoned_at = io.now() + Duration::from_millis(SHARED_MS) + WAIT_MAX;
         let abandoned = io.sleep_until(abandoned_at, Why::CallerDeadline);
         let work = boxed(self.end_by_secondaries(&io, &primary));
         unattended::limit_after(&io, &self.cluster, abandoned, work).await?
     }
 
-    /// The status of a transaction of which the primary and a secondary have no record, by the key
-    /// of `lock`.
+    /// Reads the status of a transaction from the key of `lock`. Used if the primary and a
+    /// secondary have no record of the transaction.
     async fn status_by_key(&self, call: &mut Call<'_>, lock: &TxnLock) -> Result<LockHolderStatus> {
         Ok(match self.outcome_on(call, &lock.key, lock.txn).await? {
             // GC collects no record of a transaction that still has a lock.
@@ -134,8 +138,8 @@ impl LockResolver {
             return Ok(None);
         };
         if outcome == TxnOutcome::RolledBack {
-            // A secondary also has no record after GC has collected it. Then the primary is no
-            // longer locked.
+            // A secondary also has no record after GC has collected the record. Then the primary is
+            // no longer locked.
             let record =
                 self.primary_record(&mut call, &primary.key, primary.txn, primary.is_txn_file);
             match record.await? {
@@ -204,8 +208,8 @@ impl LockResolver {
 struct Secondaries {
     commit_ts: Timestamp,
     /// Set once a lock was missing. From then on only a commit record changes the outcome: GC may
-    /// have collected those of other keys.
-    missing: bool,
+    /// have collected the records of other keys.
+    has_missing_lock: bool,
     locked: Vec<Key>,
 }
 
@@ -213,12 +217,13 @@ impl Secondaries {
     fn new(min_commit_ts: Timestamp) -> Self {
         Secondaries {
             commit_ts: min_commit_ts,
-            missing: false,
+            has_missing_lock: false,
             locked: Vec::new(),
         }
     }
 
-    /// Adds the response for `key_count` keys. `false`: a lock is not of an async commit.
+    /// Adds the response for `key_count` keys. Returns `false` if a key was prewritten without
+    /// async commit.
     fn add(
         &mut self,
         txn: Timestamp,
@@ -227,7 +232,7 @@ impl Secondaries {
         commit_ts: Timestamp,
     ) -> Result<bool> {
         if locks.len() < key_count {
-            let is_committed = self.missing && !self.commit_ts.is_zero();
+            let is_committed = self.has_missing_lock && !self.commit_ts.is_zero();
             if is_committed && commit_ts.is_zero() {
                 return Ok(true);
             }
@@ -237,13 +242,13 @@ impl Secondaries {
                     self.commit_ts
                 )));
             }
-            if !commit_ts.is_zero() && commit_ts < self.commit_ts && !self.missing {
+            if !commit_ts.is_zero() && commit_ts < self.commit_ts && !self.has_missing_lock {
                 return Err(Error::protocol(format!(
                     "transaction {txn} committed at {commit_ts}, below its lowest possible {}",
                     self.commit_ts
                 )));
             }
-            self.missing = true;
+            self.has_missing_lock = true;
             self.commit_ts = commit_ts;
             return Ok(true);
         }
@@ -258,7 +263,7 @@ impl Secondaries {
             if !lock.use_async_commit {
                 return Ok(false);
             }
-            if !self.missing {
+            if !self.has_missing_lock {
                 self.commit_ts = self.commit_ts.max(lock.min_commit_ts);
             }
             self.locked.push(lock.key);

@@ -20,7 +20,7 @@ use crate::task::unordered;
 use crate::telemetry::metrics::{Measure, TxnMeasure};
 use crate::txn::debug_info::check_outcome_applied;
 use crate::txn::lock::TxnLock;
-use crate::txn::lock::verdict::{LockCaller, LockCleanup, TxnOutcome};
+use crate::txn::lock::verdict::{LockCaller, LockCleanup, StatusSource, TxnOutcome};
 use crate::txn::rollback_records::{complete_rollback, may_be_commit_ts};
 use crate::txn::unattended::{self, copy_key};
 
@@ -50,11 +50,12 @@ pub(super) struct Cleanups {
     /// Keys to resolve, by transaction.
     keys: BTreeMap<Timestamp, KeyCleanup>,
     regions: Vec<RegionCleanup>,
-    /// Pessimistic locks to remove, with the others of their transactions in the same regions.
+    /// Pessimistic locks to remove, each with all pessimistic locks of its transaction in the same
+    /// region.
     pessimistic: Vec<TxnLock>,
     /// Pessimistic locks to remove by key, by transaction and `for_update_ts`.
     pessimistic_keys: BTreeMap<(Timestamp, Option<Timestamp>), Vec<Key>>,
-    /// The transactions among these that are file-based.
+    /// The file-based transactions among the holders of these locks.
     pub(super) txn_files: BTreeSet<Timestamp>,
 }
 
@@ -73,22 +74,22 @@ struct RegionCleanup {
 }
 
 impl Cleanups {
-    /// Adds the cleanup of a lock. `is_known`: its status is not from a request to its primary.
+    /// Adds the cleanup of a lock. `source` is the origin of the lock holder's status.
     pub(super) fn add(
         &mut self,
         lock: &TxnLock,
         cleanup: LockCleanup,
         caller: LockCaller,
-        is_known: bool,
+        source: StatusSource,
     ) {
         if lock.is_txn_file {
             self.txn_files.insert(lock.txn);
         }
         match cleanup {
             LockCleanup::Nothing | LockCleanup::CheckSecondaries => {}
-            // CheckTxnStatus has already resolved the primary lock, unless the status was cached.
+            // The CheckTxnStatus request has already resolved the primary lock.
             LockCleanup::Key(_) | LockCleanup::PessimisticRollback
-                if lock.key == lock.primary && !is_known => {}
+                if lock.key == lock.primary && source == StatusSource::Primary => {}
             LockCleanup::Key(outcome) => self.add_key(lock.txn, outcome, lock.key.clone()),
             LockCleanup::Region(outcome) => self.regions.push(RegionCleanup {
                 txn: lock.txn,
@@ -174,20 +175,20 @@ impl LockResolver {
             let _counted = count_task(&io, task);
             let call = Call::new(&io, &call_options, budget::ASYNC_RESOLVE_MS);
             let mut call = call.in_background();
-            // Best effort: the next request that meets these locks does it again.
+            // Best effort: the next request that meets these locks repeats the cleanup.
             let work = boxed(resolver.clean_up(&mut call, cleanups));
             let ended = unattended::limit(&io, &resolver.cluster, work).await;
             if ended.is_err() {
-                // Its requests may still be queued at the store, so the claim keeps other readers
-                // from repeating them.
+                // The cleanup's requests may still be queued at the store, so the claim keeps other
+                // readers from repeating them.
                 let until = io.began() + unattended::progress_timeout(&call_options.config);
                 io.sleep_until(until, Why::Response).await;
             }
         });
     }
 
-    /// Filters out the cleanups that are in flight: many readers may meet the same locks. The rest
-    /// count as in flight until the result is dropped.
+    /// Filters out the cleanups that are in flight: many readers may meet the same locks. The
+    /// remaining cleanups count as in flight until the returned guard is dropped.
     fn claim(self: &Arc<Self>, cleanups: &mut Cleanups) -> impl Send + use<> {
         let mut in_flight = self.in_flight.lock();
         let mut items = BTreeSet::new();
@@ -345,7 +346,7 @@ impl LockResolver {
     }
 
     /// Removes all locks of a transaction from a region. Concurrent callers share one request,
-    /// which ends with the last of them. (client-go: `reqCollapse`)
+    /// which is cancelled when the last caller leaves. (client-go: `reqCollapse`)
     async fn resolve_region(
         self: &Arc<Self>,
         call: &Call<'_>,

@@ -47,7 +47,8 @@ use crate::txn::lock::abandoned::{AbandonedLocks, RemovedLocks};
 use crate::txn::lock::status::{LockHolderStatus, StatusCache};
 use crate::txn::lock::ttl::millis;
 use crate::txn::lock::verdict::{
-    LockAction, LockCaller, LockCleanup, LowResolution, TxnOutcome, judge, lite_threshold,
+    LockAction, LockCaller, LockCleanup, LowResolution, StatusSource, TxnOutcome, judge,
+    lite_threshold,
 };
 use crate::txn::lock::{LockKind, TxnLock, locked};
 use crate::wire::{RegionResponse, TikvRequest};
@@ -95,7 +96,7 @@ pub(crate) struct Resolved {
     pub(crate) live: BTreeSet<Timestamp>,
     /// Transactions whose locks the read ignores (`resolved_locks`).
     pub(crate) ignore: Vec<Timestamp>,
-    /// Committed transactions whose locked values it reads (`committed_locks`).
+    /// Committed transactions whose locked values the read returns (`committed_locks`).
     pub(crate) access: Vec<Timestamp>,
 }
 
@@ -129,8 +130,7 @@ struct StatusQuery {
 
 struct CheckedStatus {
     status: LockHolderStatus,
-    /// Whether no request was needed. A request also resolves the lock on the primary, if it can.
-    is_known: bool,
+    source: StatusSource,
 }
 
 fn status_query(lock: &TxnLock) -> StatusQuery {
@@ -155,7 +155,7 @@ impl LockResolver {
         }
     }
 
-    /// Lists a call as waiting for these locks, until it ends or meets others.
+    /// Lists a call as waiting for these locks, until the call ends or meets other locks.
     pub(crate) fn list_wait(&self, call: &mut Call<'_>, waiting: Timestamp, locks: &[TxnLock]) {
         if !waiting.is_zero() && !locks.is_empty() {
             call.keep(self.waits.enter(waiting, locks.to_vec()));
@@ -209,7 +209,7 @@ impl LockResolver {
                 caller_ts,
                 locks: count,
                 for_read: caller.is_reader(),
-                is_lite: matches!(caller, LockCaller::Reader { lite: true, .. }),
+                is_lite: caller.is_point_reader(),
             }
         });
         call.note(TxnMeasure::Resolver("resolve"));
@@ -236,8 +236,9 @@ impl LockResolver {
         resolved
     }
 
-    /// Waits until the locks that a writer met are gone, or may be. `cleared` are those that were
-    /// resolved after its last request.
+    /// Waits until the locks that a writer met are gone, or may be gone. On entry, `cleared` holds
+    /// the locks that were resolved after the writer's previous request. It is set to `locks` if
+    /// all of them are resolved now, and is emptied otherwise.
     pub(crate) async fn wait_for_locks(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -329,24 +330,24 @@ impl LockResolver {
         checked: &CheckedStatus,
     ) -> Result<LockAction> {
         let now = self.time_for(call, caller).await?;
-        let mut is_known = checked.is_known;
+        let mut source = checked.source;
         let mut status = checked.status.clone();
         let clock = LowResolution(now.physical_ms());
         let configured = call.config().txn.resolve_lock_lite_threshold;
-        let lite_threshold = lite_threshold(configured, lock, caller, clock, is_known);
+        let lite_threshold = lite_threshold(configured, lock, caller, clock, source);
         let (mut cleanup, mut lock_action) =
-            judge(lock, &status, caller, clock, false, lite_threshold);
+            judge(lock, &status, caller, clock, source, lite_threshold);
         if cleanup == LockCleanup::CheckSecondaries {
             status = self.end_async_commit(call, lock, &status, caller).await?;
-            is_known = true;
-            (cleanup, lock_action) = judge(lock, &status, caller, clock, true, lite_threshold);
+            source = StatusSource::Recovery;
+            (cleanup, lock_action) = judge(lock, &status, caller, clock, source, lite_threshold);
         }
 
         if let LockAction::Wait(ms) = &mut lock_action {
             // The lock's age was judged by a timestamp that lags behind PD's clock.
             *ms = ms.saturating_sub(millis(self.cluster.oracle.lag(call.now())));
             if *ms == 0 {
-                // It has probably expired, which only a recent timestamp can show.
+                // The lock has probably expired, which only a recent timestamp can show.
                 self.cluster.oracle.low_resolution(call).await?;
             }
         }
@@ -356,7 +357,7 @@ impl LockResolver {
             (LockHolderStatus::Alive { .. }, _) => {}
             _ => call.note(TxnMeasure::Resolver("expired")),
         }
-        cleanups.add(lock, cleanup, caller, is_known);
+        cleanups.add(lock, cleanup, caller, source);
         Ok(lock_action)
     }
 

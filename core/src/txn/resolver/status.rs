@@ -15,7 +15,9 @@ use crate::routing::CachedRegion;
 use crate::task::unordered;
 use crate::txn::key_error::{KeyFailure, check_key_error};
 use crate::txn::lock::status::LockHolderStatus;
-use crate::txn::lock::verdict::{LockCaller, LockCleanup, LowResolution, TxnOutcome, judge};
+use crate::txn::lock::verdict::{
+    LockCaller, LockCleanup, LowResolution, StatusSource, TxnOutcome, judge,
+};
 use crate::txn::lock::{LockKind, TxnLock};
 
 /// The record of a transaction on its primary key.
@@ -25,6 +27,15 @@ pub(super) enum PrimaryRecord {
     NotCommitted,
     /// No lock, and no record that TiKV reports. GC may have collected it.
     Missing,
+}
+
+/// The effect of a status check on the primary lock of an async commit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum AsyncPrimary {
+    /// The lock stays even if it has expired, because the secondaries decide the outcome.
+    Keep,
+    /// The lock is rolled back if it has expired (`force_sync_commit`).
+    TreatAsTwoPhase,
 }
 
 impl LockResolver {
@@ -43,9 +54,15 @@ impl LockResolver {
             }
             let mut part = call.split();
             checks.push(boxed(async move {
-                let is_known = self.ended.lock().get(lock.txn).is_some();
-                let status = self.status_of(&mut part, lock, caller, false).await;
-                let checked = status.map(|status| CheckedStatus { status, is_known });
+                let source = if self.ended.lock().get(lock.txn).is_some() {
+                    StatusSource::Cache
+                } else {
+                    StatusSource::Primary
+                };
+                let status = self
+                    .status_of(&mut part, lock, caller, AsyncPrimary::Keep)
+                    .await;
+                let checked = status.map(|status| CheckedStatus { status, source });
                 (part, lock, checked)
             }));
         }
@@ -60,15 +77,18 @@ impl LockResolver {
         Ok(statuses)
     }
 
-    /// The status of the transaction that holds a lock. If it has expired, it is ended.
+    /// Returns the status of the transaction that holds a lock. Ends the transaction if it has
+    /// expired.
     pub(crate) async fn current_status(
         self: &Arc<Self>,
         call: &mut Call<'_>,
         lock: &TxnLock,
     ) -> Result<LockHolderStatus> {
         let caller = LockCaller::Inspector;
-        let status = self.status_of(call, lock, caller, false).await?;
-        self.end_expired(call, lock, status).await
+        let status = self
+            .status_of(call, lock, caller, AsyncPrimary::Keep)
+            .await?;
+        self.recover_if_expired(call, lock, status).await
     }
 
     /// Filters out the locks of transactions that have neither ended nor expired.
@@ -84,7 +104,7 @@ impl LockResolver {
             let Some((query, checked)) = statuses.remove_entry(&status_query(lock)) else {
                 continue;
             };
-            let status = self.end_expired(call, lock, checked.status).await?;
+            let status = self.recover_if_expired(call, lock, checked.status).await?;
             if matches!(status, LockHolderStatus::Alive { .. }) {
                 open.insert(query);
             }
@@ -94,7 +114,7 @@ impl LockResolver {
     }
 
     /// Ends an expired async commit, whose secondaries decide the outcome.
-    async fn end_expired(
+    async fn recover_if_expired(
         self: &Arc<Self>,
         call: &mut Call<'_>,
         lock: &TxnLock,
@@ -104,7 +124,9 @@ impl LockResolver {
         let now = self.cluster.oracle.low_resolution(call).await?;
         let clock = LowResolution(now.physical_ms());
         let lite_threshold = call.config().txn.resolve_lock_lite_threshold;
-        let (cleanup, _) = judge(lock, &status, caller, clock, false, lite_threshold);
+        // Only a live transaction needs a recovery, and its status is never from the cache.
+        let source = StatusSource::Primary;
+        let (cleanup, _) = judge(lock, &status, caller, clock, source, lite_threshold);
         if cleanup == LockCleanup::CheckSecondaries {
             return self.end_async_commit(call, lock, &status, caller).await;
         }
@@ -112,7 +134,7 @@ impl LockResolver {
     }
 
     /// The timestamp by which the age of locks is judged. Most locks that a read meets have ended
-    /// or can be bypassed, so it does not wait for a recent one unless it is blocked.
+    /// or can be bypassed, so a read waits for a recent timestamp only if it is blocked.
     pub(super) async fn time_for(
         &self,
         call: &mut Call<'_>,
@@ -130,7 +152,7 @@ impl LockResolver {
         call: &mut Call<'_>,
         lock: &TxnLock,
         caller: LockCaller,
-        force_sync_commit: bool,
+        async_primary: AsyncPrimary,
     ) -> Result<LockHolderStatus> {
         if lock.txn.is_zero() {
             return Err(Error::invalid_argument(format!(
@@ -148,7 +170,7 @@ impl LockResolver {
             let is_live = LowResolution(now.physical_ms()).until_expired(lock.txn, lock.ttl_ms) > 0;
             let request = |_: &CachedRegion| kvrpcpb::CheckTxnStatusRequest {
                 rollback_if_not_exist,
-                force_sync_commit,
+                force_sync_commit: async_primary == AsyncPrimary::TreatAsTwoPhase,
                 ..check_request(lock, caller, now)
             };
             let mut reply = self.send(call, &lock.primary, request).await?;
@@ -162,25 +184,25 @@ impl LockResolver {
                     return Err(Error::not_rolled_back(lock.txn));
                 }
                 // The primary lock may still be written, so it is only rolled back once this lock
-                // has expired. Or it was rolled back, and its record removed with a later one: then
-                // the caller's next request finds that this lock is gone.
-                Some(KeyFailure::TxnNotFound) if is_live => return Ok(not_found(lock)),
+                // has expired. Or the primary was rolled back, and a later rollback has removed the
+                // record: then the caller's next request finds that this lock is gone.
+                Some(KeyFailure::TxnNotFound) if is_live => return Ok(presumed_alive(lock)),
                 Some(KeyFailure::TxnNotFound) => rollback_if_not_exist = true,
                 // The owner chose another primary; this lock is a left-over.
                 Some(KeyFailure::PrimaryMismatch { .. }) if lock.kind == LockKind::Pessimistic => {
                     return Ok(LockHolderStatus::Unknown);
                 }
-                // Other transactions share a lock on the primary, so this one has none there: it
-                // has ended, or is about to lock the key. (client-go: an error)
+                // Other transactions share a lock on the primary, so this transaction has no lock
+                // there: it has ended, or is about to lock the key. (client-go: an error)
                 Some(KeyFailure::PrimaryMismatch { is_shared: true }) => {
                     if is_live {
-                        return Ok(not_found(lock));
+                        return Ok(presumed_alive(lock));
                     }
                     let outcome = self.outcome_on(call, &lock.primary, lock.txn);
                     if let Some(outcome) = boxed(outcome).await? {
                         return self.cache(call, lock.txn, outcome.status()).await;
                     }
-                    // It has locked the key since.
+                    // The transaction has locked the primary meanwhile, so check its status again.
                 }
                 Some(failure) => return Err(status_error(failure, lock.txn, &lock.primary)),
             }
@@ -312,7 +334,7 @@ pub(super) fn status_error(failure: KeyFailure, txn: Timestamp, primary: &Key) -
 
 /// The status of a transaction whose primary key has neither its lock nor its record, as long as
 /// the lock that was met has not expired.
-fn not_found(lock: &TxnLock) -> LockHolderStatus {
+fn presumed_alive(lock: &TxnLock) -> LockHolderStatus {
     LockHolderStatus::Alive {
         ttl_ms: lock.ttl_ms,
         pushed: false,

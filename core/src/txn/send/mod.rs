@@ -37,7 +37,7 @@ pub(crate) use self::pages::ScanOrder;
 use self::properties::{kind_of, newest_of, undetermined_of, version_of};
 use self::ranges::{ranges_max, with_ranges};
 use super::lock::TxnLock;
-use super::lock::verdict::LockCaller;
+use super::lock::verdict::{LockCaller, ReadScope};
 use super::resolver::Resolved;
 use super::snapshot::ReadServices;
 use crate::backoff::budget;
@@ -72,8 +72,9 @@ pub struct Reply<T> {
     pub address: Arc<str>,
     /// The number of requests sent, without those that resolved locks.
     pub attempts: u32,
-    /// The error that other calls return for the refusal in `message`, if it has one. Locks,
-    /// conflicts and other key errors with a field of their own are only in `message`.
+    /// If `message` reports that the store has refused the request, the error that the client's
+    /// other calls return for that refusal. Locks, conflicts and other key errors with a field of
+    /// their own are only in `message`.
     pub refusal: Option<Error>,
 }
 
@@ -137,9 +138,9 @@ impl Sender {
 
     fn check_read_options(&self) -> Result<()> {
         let reads = &self.handle.call_options.reads;
-        let has_a_choice = self.command.is_read()
+        let can_choose_replica = self.command.is_read()
             && !matches!(self.to, Destination::Store(_) | Destination::Tiflash(..));
-        if !has_a_choice && !reads.is_for_leaders() {
+        if !can_choose_replica && !reads.is_for_leaders() {
             return Err(Error::invalid_argument(format!(
                 "{} can't have read options: they apply to reads that are sent by `to_key`, `to_region` or `over`",
                 self.command.label()
@@ -248,8 +249,8 @@ impl Sender {
         counted_stream(handle.driver, &handle.call_options, label, open)
     }
 
-    /// Runs a step of a stream in a task. Otherwise it would stand still while the consumer works
-    /// on another region's response, and its timeout would not.
+    /// Runs a step of a stream in a task. Without a task, the step would not be polled while the
+    /// consumer works on another region's response, although its timeout would keep running.
     fn in_task<T: Send + 'static>(
         &self,
         step: BoxFuture<'static, Result<T>>,
@@ -264,7 +265,8 @@ impl Sender {
         let sender = Arc::new(self);
         let parts = stream::once(sender.in_task(boxed(sender.clone().parts())));
         if let Some(order) = sender.paging {
-            // Only polling the stream starts requests, so it holds at most one page for each.
+            // Only polling the stream starts requests, so the stream holds at most one page for
+            // each request.
             let replies = parts.map_ok(move |parts| sender.clone().pages_of(parts, order));
             return replies.try_flatten().boxed();
         }
@@ -278,7 +280,7 @@ impl Sender {
         });
         replies
             .try_flatten()
-            .map_ok(|of_part| stream::iter(of_part).map(Ok))
+            .map_ok(|part_replies| stream::iter(part_replies).map(Ok))
             .try_flatten()
             .boxed()
     }
@@ -315,7 +317,8 @@ impl Sender {
         )
     }
 
-    /// Requests the next page, with its own timeout and backoff budget. Returns it with the rest.
+    /// Requests the next page, with its own timeout and backoff budget. Returns the page, and the
+    /// position of the remaining pages.
     fn send_page(
         self: Arc<Self>,
         mut pages: Pages,
@@ -455,7 +458,8 @@ impl Sender {
         Ok(())
     }
 
-    /// Handles a lock that blocked a coprocessor request, before the retry.
+    /// Handles a lock that blocked a coprocessor request, before the retry. Adds the transactions
+    /// that the retry can bypass to `options`.
     async fn on_lock(
         &self,
         call: &mut Call<'_>,
@@ -474,7 +478,10 @@ impl Sender {
             let accesses_more = add_new(&mut options.committed_locks, resolved.access);
             ignores_more || accesses_more
         };
-        let caller = LockCaller::Reader { ts, lite: false };
+        let caller = LockCaller::Reader {
+            ts,
+            scope: ReadScope::ManyKeys,
+        };
         self.services
             .resolve_locks_or_back_off(call, caller, TxnLock::expand(lock), record)
             .await
@@ -514,7 +521,7 @@ impl Sender {
         let stores = &self.handle.cluster.stores;
         let check = || check_engine(&self.command, to, &stores.table.get_or_add(id).meta());
         if check().is_err() {
-            // The labels may have changed. Without PD, the known ones decide.
+            // The labels may have changed. If PD does not respond, the cached labels decide.
             let _ = call.wait(Why::Response, stores.list_once(call.io())).await;
             check()?;
         }

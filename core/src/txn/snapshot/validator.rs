@@ -9,13 +9,14 @@ use futures_util::future::BoxFuture;
 use super::{EncounteredLocks, SnapshotReader};
 use crate::base::{BackoffKind, Instant, Result, Timestamp};
 use crate::call::Call;
-use crate::txn::lock::verdict::LockCaller;
+use crate::txn::lock::verdict::{LockCaller, ReadScope};
 use crate::txn::lock::{TxnLock, locked};
 
 /// Lock holders are checked in groups, each this many times as large as the one before.
 const GROUP_GROWTH: usize = 8;
 
-/// The lock waits of a commit that reads while it holds locks, and so may not wait for all others.
+/// The lock waits of a commit that reads while it holds locks, and so may not wait for every other
+/// transaction.
 pub(crate) trait ValidationWaits: Send + Sync {
     /// Fails if the commit does not resolve the lock.
     fn before_resolution(&self, lock: &TxnLock) -> Result<()>;
@@ -44,7 +45,7 @@ impl SnapshotReader {
         reader
     }
 
-    /// Resolves the locks that blocked a validation, and backs off if it may wait for them.
+    /// Resolves the locks that blocked a validation, and backs off if the commit may wait for them.
     pub(super) async fn resolve_for_validation(
         &self,
         validator: &dyn ValidationWaits,
@@ -58,7 +59,7 @@ impl SnapshotReader {
 
         let caller = LockCaller::Reader {
             ts: self.version,
-            lite: false,
+            scope: ReadScope::ManyKeys,
         };
         // One live lock decides, and most likely that of the youngest transaction. If each of many
         // concurrent commits checked all the others, their requests would be quadratic.
@@ -81,7 +82,7 @@ impl SnapshotReader {
                 validator.before_wait(call, lock, since).await?;
             }
             wait_ms = resolved.wait_ms;
-            can_bypass_more |= self.record(met, resolved);
+            can_bypass_more |= self.record_resolution(met, resolved);
         }
 
         if can_bypass_more && wait_ms.is_none() {

@@ -1,14 +1,15 @@
 //! The order of the keys: a B+tree of entry numbers.
 //!
-//! It holds no key. A node stores the length of its keys' common prefix, and the next four bytes
-//! of each key. So most comparisons read only the node, even if the keys have a long prefix, as
-//! those of one table do. An undone entry is marked as dead and never removed, so the tree changes
-//! its shape only when a full node splits. Keys that are inserted in order fill their nodes.
+//! The tree holds no key. A node stores the length of its keys' common prefix, and the next four
+//! bytes of each key. So most comparisons read only the node, even if the keys have a long prefix,
+//! as those of one table do. An undone entry is marked as dead and never removed, so the tree
+//! changes its shape only when a full node splits. Keys that are inserted in order fill their
+//! nodes.
 //!
-//! It replaces a `BTreeMap<Bytes, EntryId>`, which is simpler but slower
+//! The tree replaces a `BTreeMap<Bytes, EntryId>`, which is simpler but slower
 //! (`benches/buffer.rs`): with a million random keys a write takes less than half of the map's
 //! time, a read two fifths, an undone stage a third, and an entry half the memory. The map is the
-//! model of its test.
+//! model in the tree's test.
 //!
 //! `values` lets a range skip the nodes in which no entry has a value.
 
@@ -86,7 +87,7 @@ impl Index {
     /// key just before.
     pub(super) fn insert(&mut self, table: &EntryTable, position: InsertPosition, id: EntryId) {
         if self.leaves.is_empty() {
-            // `push` would allocate four.
+            // `push` would allocate room for four leaves.
             self.leaves = vec![Leaf::default()];
         }
         self.newest = (id, position.leaf);
@@ -159,7 +160,8 @@ impl Index {
         }
 
         let mut right = Leaf::default();
-        // Only in the last leaf: elsewhere, keys in descending order would get a leaf each.
+        // A key at the end of the last leaf starts a new leaf. If other leaves did the same, keys
+        // in descending order would get a leaf each.
         if at == FANOUT && leaf.next == NO_NODE {
             right.slots.insert(table, 0, id);
         } else {
@@ -457,8 +459,8 @@ impl Slots {
         right.ids[..moved].copy_from_slice(&self.ids[at..self.len()]);
         right.len = moved as u16;
         self.len = at as u16;
-        self.tighten(table);
-        right.tighten(table);
+        self.recompute_prefix(table);
+        right.recompute_prefix(table);
         right
     }
 
@@ -466,12 +468,12 @@ impl Slots {
     fn pop(&mut self, table: &EntryTable) -> EntryId {
         self.len -= 1;
         let popped = self.ids[self.len()];
-        self.tighten(table);
+        self.recompute_prefix(table);
         popped
     }
 
     /// Recomputes the common prefix after keys were removed.
-    fn tighten(&mut self, table: &EntryTable) {
+    fn recompute_prefix(&mut self, table: &EntryTable) {
         let first = self.ids[0];
         let last = self.ids[self.len() - 1];
         self.set_prefix_len(table, common_prefix_len(table.key(first), table.key(last)));

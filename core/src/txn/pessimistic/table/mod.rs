@@ -23,8 +23,8 @@ use crate::txn::lock::heartbeat::Heartbeats;
 /// The locks of one transaction.
 #[derive(Default)]
 pub(super) struct LockTable {
-    /// The first key that was locked. All locks name it, but for those of an earlier attempt of the
-    /// statement.
+    /// The first key that was locked. All locks name this key as their primary, except for the
+    /// locks of an earlier attempt of the statement.
     primary: Option<Key>,
     /// The heartbeats of the primary, or of the previous attempt's primary until a new attempt has
     /// one.
@@ -38,7 +38,7 @@ pub(super) struct LockTable {
     /// such a lock is lost, a late copy of its request could lock the key again, although others
     /// have written it meanwhile. The commit checks for that.
     forced: BTreeMap<Key, Timestamp>,
-    /// Whether such a request got no response. It may lock its key at any timestamp.
+    /// Whether a forced request got no response. That request may lock its key at any timestamp.
     has_lost_forced_request: bool,
     /// The statement with fair locking that is running.
     statement: Option<Statement>,
@@ -61,7 +61,8 @@ struct PrimaryHeartbeats {
 pub(super) struct Release {
     /// Sorted.
     pub(super) keys: Vec<Key>,
-    /// At least the `for_update_ts` of each lock. `None` if a response with one was lost.
+    /// At least the `for_update_ts` of each lock. `None` if the response with the timestamp of a
+    /// lock was lost.
     pub(super) up_to: Option<Timestamp>,
 }
 
@@ -121,7 +122,8 @@ impl LockTable {
     }
 
     /// Finds the keys of a call that need a request. A call that needs none is complete. Fails as
-    /// [`plan`], or if a locked key has a value although it is presumed absent.
+    /// [`plan`], or if a locked key has a value although it is presumed absent. The latter failure
+    /// also calls [`clear_presumption`] for `keys`.
     pub(super) fn plan(
         &mut self,
         buffer: &mut MemBuffer,
@@ -154,8 +156,9 @@ impl LockTable {
         Ok(plan)
     }
 
-    /// Begins the requests of a plan. If there is no primary, the first key becomes it. Fails if
-    /// the transaction has ended, so nobody would remove the locks; or no key can be the primary.
+    /// Begins the requests of a plan. If there is no primary, the first key becomes the primary.
+    /// Fails if no key can be the primary. Also fails if the transaction has ended, because the
+    /// locks would never be removed.
     pub(super) fn begin_requests(&mut self, plan: &Plan, options: LockOptions) -> Result<Wanted> {
         let keys = plan.to_lock.clone();
         let is_first = self.primary.is_none();
@@ -203,16 +206,16 @@ impl LockTable {
         if matches!(&self.statement, Some(it) if it.is_cancelling()) {
             self.on_late_rollback(self.for_update_ts);
         }
-        let is_checked =
+        let needs_commit_check =
             is_forced || self.has_lost_forced_request || locked_at < self.for_update_ts;
         for key in keys {
-            if is_checked {
+            if needs_commit_check {
                 self.forced.insert(key.clone(), locked_at);
             } else {
                 self.forced.remove(key);
             }
         }
-        is_checked
+        needs_commit_check
     }
 
     /// Notes that the primary is locked, and kept alive until the transaction ends.
@@ -308,8 +311,9 @@ impl LockTable {
         Release { keys, up_to: None }
     }
 
-    /// Notes a rollback up to this timestamp that may still arrive. Other clients send one too, for
-    /// all of this transaction's locks in a region, if they find one with an abandoned primary.
+    /// Notes a rollback up to this timestamp that may still arrive. If another client finds a lock
+    /// with an abandoned primary, that client also sends such a rollback, for all of this
+    /// transaction's locks in the region.
     pub(super) fn on_late_rollback(&mut self, up_to: Timestamp) {
         self.late_rollback_ts = self.late_rollback_ts.max(up_to);
     }
@@ -344,11 +348,11 @@ impl LockTable {
         release
     }
 
-    /// The recorded locks, and those `of_calls` that are still running.
-    pub(super) fn all_locks(&self, buffer: &MemBuffer, of_calls: Vec<Key>) -> Release {
+    /// The recorded locks, and the locks on `keys_of_calls`, which running calls have taken.
+    pub(super) fn all_locks(&self, buffer: &MemBuffer, keys_of_calls: Vec<Key>) -> Release {
         let entries = buffer.iter_with_flags(..);
         let locked = entries.filter(|entry| entry.flags().is_locked());
-        let others = self.statement_keys().cloned().chain(of_calls);
+        let others = self.statement_keys().cloned().chain(keys_of_calls);
         let keys = sorted_keys(locked.map(|it| it.to_key()).chain(others).collect());
         let up_to = Some(self.for_update_ts);
         Release { keys, up_to }
@@ -377,9 +381,9 @@ fn set_locked(buffer: &mut MemBuffer, key: &Key, exists: bool, shared: bool) {
     buffer.set_flags(key, &[FlagOp::SetKeyLocked, mode, value]);
 }
 
-/// Clears the flag of keys that were presumed absent, and could not be locked. With it, a later
-/// write would be an insertion. A value that was inserted already keeps it, and is checked by the
-/// commit.
+/// Clears the flag of keys that were presumed absent, and could not be locked. With the flag, a
+/// later write would be an insertion. A value that was inserted already keeps the flag, and is
+/// checked by the commit.
 fn clear_presumption(buffer: &mut MemBuffer, keys: &[Key]) {
     for key in keys {
         if buffer.presumes_not_exists(key) && matches!(buffer.get(key), Ok(None)) {

@@ -11,7 +11,7 @@ use crate::routing::CachedRegion;
 /// Reports a transaction as not committed after the wrong request, or without the safe point.
 /// `None` continues with the right steps.
 pub(super) async fn settle(
-    it: &LockResolver,
+    resolver: &LockResolver,
     call: &mut Call<'_>,
     primary: &Key,
     txn: Timestamp,
@@ -27,7 +27,7 @@ pub(super) async fn settle(
     } else if !skips_pd {
         return None;
     }
-    let reply = it
+    let reply = resolver
         .send(call, primary, |_: &CachedRegion| request.clone())
         .await
         .ok()?;
@@ -42,11 +42,20 @@ pub(super) async fn settle(
             keys: vec![primary.as_bytes().clone()],
             ..Default::default()
         };
-        it.send(call, primary, rollback)
+        resolver
+            .send(call, primary, rollback)
             .await
             .ok()
-            .filter(|it| it.error.is_none())?;
+            .filter(|reply| reply.error.is_none())?;
     }
-    let is_young = skips_pd || it.cluster.pd.gc_state(call).await.ok()?.txn_safe_point < txn;
-    is_young.then_some(Ok(Outcome::NotCommitted))
+    let is_above_safe_point = skips_pd
+        || resolver
+            .cluster
+            .pd
+            .gc_state(call)
+            .await
+            .ok()?
+            .txn_safe_point
+            < txn;
+    is_above_safe_point.then_some(Ok(Outcome::NotCommitted))
 }
