@@ -346,7 +346,7 @@ impl LockResolver {
     }
 
     /// Removes all locks of a transaction from a region. Concurrent callers share one request,
-    /// which is cancelled when the last caller leaves. (client-go: `reqCollapse`)
+    /// which may run for a grace period without a caller. (client-go: `reqCollapse`)
     async fn resolve_region(
         self: &Arc<Self>,
         call: &Call<'_>,
