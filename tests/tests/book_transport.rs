@@ -17,6 +17,8 @@ use tikv_tests::conformance;
 const NOW_MS: u64 = 1_700_000_000_000;
 
 // ANCHOR: loop
+const ACTIONS_PER_TURN: usize = 16;
+
 /// The messages of other threads to the loop.
 enum Input {
     Reply(Ticket, Reply),
@@ -40,7 +42,11 @@ fn run_loop(
     mut transport: Transport,
 ) -> Result<()> {
     loop {
-        while let Some((ticket, action)) = stepper.poll_action() {
+        // Other threads can keep adding actions, which must not delay replies and timers.
+        for _ in 0..ACTIONS_PER_TURN {
+            let Some((ticket, action)) = stepper.poll_action() else {
+                break;
+            };
             transport.start(ticket, action);
         }
         while let Some(event) = stepper.poll_event() {

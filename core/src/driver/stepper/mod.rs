@@ -37,7 +37,8 @@ use crate::base::{Error, Instant, Result};
 ///
 /// [Start](Self::start) calls whose result is a `T`, and then repeat these steps:
 ///
-/// 1. [`poll_action`](Self::poll_action) until it returns `None`, and perform each action.
+/// 1. [`poll_action`](Self::poll_action) until it returns `None`, and perform each action. If other
+///    threads use its clients, stop after a few, so that an overload does not delay the timers.
 /// 2. [`poll_event`](Self::poll_event) and [`poll_result`](Self::poll_result) until they return
 ///    `None`.
 /// 3. Wait for a reply, for the waker, or until the time that
