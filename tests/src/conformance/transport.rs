@@ -6,7 +6,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
-use futures_util::future::{Either, abortable, poll_immediate, select};
+use futures_util::future::{Either, abortable, poll_immediate, select, try_join_all};
 use tikv_core::{Error, KeyRange, Result, TransactionClient};
 use tikv_proto::meta_storagepb::PutRequest;
 
@@ -65,7 +65,8 @@ pub async fn cancellation(
     Ok(())
 }
 
-/// Checks that watches and a change feed deliver changes, and that dropping a stream closes it.
+/// Checks that watches and a change feed deliver changes, and that dropping a stream closes it. Also
+/// checks the spacing of timestamps, if the driver claims it.
 ///
 /// `open_calls` is that of [`cancellation`].
 pub async fn streams(client: &TransactionClient, open_calls: impl Fn() -> usize) -> Result<()> {
@@ -96,7 +97,23 @@ pub async fn streams(client: &TransactionClient, open_calls: impl Fn() -> usize)
     drop(watches);
     wait_until(client, || open_calls() < limit, "dropped streams stay open").await;
 
+    spacing(client).await?;
     feeds(client, open_calls).await
+}
+
+/// With a false claim of spacing, the client omits the requests that protect stores with feeds.
+async fn spacing(client: &TransactionClient) -> Result<()> {
+    if !client.driver().spaces_timestamps() {
+        return Ok(());
+    }
+    let mut timestamps = try_join_all((0..100).map(|_| client.current_timestamp())).await?;
+    timestamps.sort();
+    let is_spaced = timestamps.windows(2).all(|pair| pair[0].next() < pair[1]);
+    assert!(
+        is_spaced,
+        "the driver claims to space its timestamps, but does not"
+    );
+    Ok(())
 }
 
 async fn feeds(client: &TransactionClient, open_calls: impl Fn() -> usize) -> Result<()> {
