@@ -95,8 +95,8 @@ impl Backoff {
     }
 
     /// Sleeps before the next attempt, as long as the client would after a failure of this `kind`.
-    /// The delay of each kind doubles up to its limit: for [`BackoffKind::TikvRpc`], from 100 ms
-    /// to 2 s. The last one is cut to the rest of the budget.
+    /// The delay of each kind doubles up to its limit: for [`BackoffKind::TikvRpc`], from 100 ms to
+    /// 2 s. The last delay is cut to the rest of the budget.
     ///
     /// # Errors
     ///
@@ -116,10 +116,10 @@ impl Backoff {
         self.sleep(delay, cause).await
     }
 
-    /// Sleeps like [`wait`](Self::wait), for a delay that doubles from `first` up to `longest`; it
-    /// stays at `first` if that is the longer one. By default, up to half of it is left out
-    /// [at random](Self::with_jitter). It is at least 1 ms. The delay of each pair of arguments
-    /// grows separately (client-go: `NewConfig`, `NewBackoffFnCfg`).
+    /// Sleeps like [`wait`](Self::wait), for a delay that doubles from `first` up to `longest`. If
+    /// `first` exceeds `longest`, the delay stays at `first`. By default, up to half of the delay
+    /// is left out [at random](Self::with_jitter). It is at least 1 ms. The delay of each pair of
+    /// arguments grows separately (client-go: `NewConfig`, `NewBackoffFnCfg`).
     ///
     /// ```
     /// # use std::time::Duration;

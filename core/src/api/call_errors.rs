@@ -16,7 +16,8 @@ pub(crate) struct CallErrors {
 }
 
 impl CallErrors {
-    /// Records the result of a call. Unless it `is_retryable`, its conflict causes no retry.
+    /// Records the result of a call. If `is_retryable` is false, a conflict of this call does not
+    /// make `transact` retry.
     pub(super) fn note<T>(&self, result: &Result<T>, is_retryable: bool) {
         let error = result.as_ref().err();
         if let Some(error) = error.filter(|error| is_retryable && error.is_retryable()) {

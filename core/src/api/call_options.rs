@@ -59,11 +59,11 @@ macro_rules! call_options {
 
             /// retries after a backoff turned on or off. Default on (client-go: `NewNoopBackoff`).
             ///
-            /// Without them, a call fails with [`Error::Unavailable`](crate::Error::Unavailable) or
-            /// [`Error::Locked`](crate::Error::Locked) where it would back off, and a commit whose
-            /// response is lost is [undetermined](crate::Error::is_undetermined). It still follows
-            /// a new leader or a split, and tries other replicas, if that needs no backoff. After a
-            /// failure, the next call reloads the region from PD in the background.
+            /// Without retries, a call fails with [`Error::Unavailable`](crate::Error::Unavailable)
+            /// or [`Error::Locked`](crate::Error::Locked) where it would back off, and a commit
+            /// whose response is lost is [undetermined](crate::Error::is_undetermined). It still
+            /// follows a new leader or a split, and tries other replicas, if that needs no backoff.
+            /// After a failure, the next call reloads the region from PD in the background.
             ///
             /// Background work, pessimistic lock waits and the wait for `set_commit_after` are not
             /// affected. `transact` still starts again after a conflict, but returns these errors,
@@ -100,8 +100,15 @@ macro_rules! call_options {
     };
 }
 
-/// Defines the methods of one form for a table of options. Each passes a closure to the handle's
-/// method `$change`.
+/// Defines a method for each row of a table of options. Each method passes a closure to the
+/// handle's method `$change`. `$form` is `clone`, `transaction` or `request`.
+///
+/// A row has, in this order:
+///
+/// - the documentation, which continues "Returns a clone with" or "Sets";
+/// - the method's name in each of the three forms;
+/// - its type parameters in brackets, if any, and its argument;
+/// - `options => expression`: the parameter and the body of the closure.
 macro_rules! setters {
     ($form:ident $change:ident $(
         #[doc = $first:literal] $(#[$rest:meta])*
@@ -170,9 +177,9 @@ macro_rules! client_methods {
             }
 
             /// Returns a [`Backoff`](crate::Backoff) for a retry loop of the application, whose
-            /// delays add up to at most `budget`. That is no deadline: the time of the attempts
-            /// comes on top. The client's timeout and `backoff_weight` do not apply to it
-            /// (client-go: `NewBackoffer`).
+            /// delays add up to at most `budget`. The budget is not a deadline, since it excludes
+            /// the time of the attempts. The client's timeout and `backoff_weight` do not apply to
+            /// it (client-go: `NewBackoffer`).
             #[doc(alias = "NewBackoffer")]
             pub fn backoff(&self, budget: std::time::Duration) -> crate::api::Backoff {
                 crate::api::Backoff::new(self.handle.clone(), budget)

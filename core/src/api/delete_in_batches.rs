@@ -1,6 +1,7 @@
 //! The deletion of a range that is too large for one transaction.
 
 use super::read::scan::Scan;
+use super::transaction::WriteIntent;
 use super::transaction_client::TransactionClient;
 use crate::base::{Error, KeyRange, Result, boxed};
 use crate::dispatch::Page;
@@ -8,7 +9,7 @@ use crate::txn::buffer::KeyWrite;
 
 /// The most rows of a batch.
 const BATCH_ROWS: u32 = 1024;
-/// The most bytes of its keys. The locks of a larger commit would outlive a crash for longer.
+/// The most bytes of a batch's keys. The locks of a larger commit would outlive a crash for longer.
 const BATCH_BYTES: usize = 256 * 1024;
 
 /// # Deleting a large range
@@ -24,7 +25,8 @@ impl TransactionClient {
     ///
     /// After each batch, `on_progress` gets the number of rows that are deleted so far, and the
     /// range that is left. That number includes rows that others have deleted since the call began.
-    /// It is also called before an error, if the call has passed keys without rows since then.
+    /// If the call fails after it has passed further keys without rows, `on_progress` is called
+    /// once more.
     ///
     /// The client's timeout applies to each batch and each read, so any number of regions may be
     /// empty. The call works while TiKV's disks are almost full, unless
@@ -129,7 +131,7 @@ impl BatchedDeletion {
 
     async fn commit(&mut self, batch: &[KeyWrite]) -> Result<()> {
         self.client
-            .write_blindly("delete_batch", batch, false)
+            .write_blindly("delete_batch", batch, WriteIntent::Overwrite)
             .await?;
         self.rows += batch.len() as u64;
         if let Some((last, _)) = batch.last() {

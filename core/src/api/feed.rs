@@ -87,8 +87,8 @@ impl TransactionClient {
 /// - PD or a region was not available within the budget or the client's timeout. That timeout does
 ///   not apply to the feed itself.
 ///
-/// The regions that the start has not reached in half of that timeout are left to the feed, which
-/// then returns their errors.
+/// If some regions have not been reached after half of the client's timeout, the feed starts
+/// anyway. Errors of those regions are then returned by the feed.
 ///
 /// # Dropping the future
 ///
@@ -137,13 +137,15 @@ impl WatchRange {
     ///
     /// **Asking for a batch confirms the one before it**, and the barrier moves to the confirmed
     /// checkpoint. So save each checkpoint first. If you pass batches to another task, leave this
-    /// option out, and let that task move a [`Gc::barrier`] of its own. It moves every 10 s; if the
-    /// client has more than 50 barriers, about seven of them move each second.
+    /// option out, and let that task move a [`Gc::barrier`] of its own.
+    ///
+    /// The feed moves its barrier every 10 s. If the client has more than 50 barriers, the interval
+    /// is longer, so that about seven barriers move each second.
     ///
     /// Each consumer needs its own name. When the feed ends or is dropped, the barrier stays for
     /// `ttl`, and up to a third longer, so that a restarted program can resume. To remove it
     /// earlier, set a [`Gc::barrier`] with its name, and drop that. **Until then, and while a feed
-    /// is kept but not read, it holds back GC for the whole cluster.**
+    /// is kept but not read, the barrier holds back GC for the whole cluster.**
     ///
     /// Each start renews the barrier, so a program that fails and is restarted holds it for ever.
     /// To limit that, leave this option out, and set and [`leave`](crate::Barrier::leave) a
@@ -160,19 +162,21 @@ impl WatchRange {
     }
 
     /// Limits the memory for changes that you have not taken, and for uncommitted writes. Each
-    /// counts with its key, its values and 384 bytes. The changes of one commit timestamp must fit:
-    /// see [`Error::ChangesTooLarge`]. Default: 256 MiB, and up to 1 GiB while one commit needs
-    /// that, which is about 2.5 million small rows.
+    /// change or write counts with its key, its values and 384 bytes. The changes of one commit
+    /// timestamp must fit: see [`Error::ChangesTooLarge`]. Default: 256 MiB, and up to 1 GiB while
+    /// one commit needs that, which is about 2.5 million small rows.
     ///
-    /// Two messages of each store come on top, and the driver's buffer (2 MiB with tokio). Most
-    /// have up to 10 MB. But a message has all rows of a write request **with their old values**,
-    /// also without [`old_values`](Self::old_values): deleting 200 values of 1 MB at once takes 200
-    /// MB.
+    /// In addition to this limit, the feed needs memory for two messages from each store, and for
+    /// the driver's buffer (2 MiB with tokio). A message is usually at most 10 MB. But a store
+    /// sends all rows of a write request in one message, **with their old values**, even without
+    /// [`old_values`](Self::old_values). If one request deletes 200 values of 1 MB, its message
+    /// takes 200 MB.
     ///
     /// At the limit, a feed without [`spill_to`](Self::spill_to) drops its newest changes and ends
     /// its subscriptions. Once you have taken the batches, it scans the range again from the
     /// checkpoint. A backlog of *n* times the limit takes about 2*n* such scans, and the stores
-    /// send the rest of the backlog in each one. So beyond some backlog, it never catches up.
+    /// send the rest of the backlog in each one. So if the backlog is too large, the feed never
+    /// catches up.
     pub fn max_bytes(mut self, bytes: usize) -> Self {
         self.max_bytes = Some(bytes);
         self
@@ -286,9 +290,9 @@ impl WatchRange {
         };
         // The guard ends the feed even if the driver drops the task before its first poll.
         let shared = feed.shared.clone();
-        let stopped = OnDrop(move || shared.end(Error::Closed));
+        let end_on_drop = OnDrop(move || shared.end(Error::Closed));
         call.io().spawn("change_feed", async move |io| {
-            let _stopped = stopped;
+            let _end_on_drop = end_on_drop;
             let _ = Abortable::new(work.run(&io), registration).await;
         });
         Ok(feed)
@@ -349,7 +353,7 @@ impl fmt::Debug for WatchRange {
 /// - **Never watch a cluster with API v1 that takes raw writes.** A raw put in a watched region can
 ///   crash the store. The feed refuses the regions in which it finds raw data, but it reads only 16
 ///   keys of each.
-/// - A change arrives up to a second after its commit, with API v2 after three to four.
+/// - A change arrives up to a second after its commit, or after three to four seconds with API v2.
 /// - A transaction that has prewritten or flushed a key of the range delays all later changes until
 ///   it ends. So does a region without a leader. The feed removes expired locks.
 /// - Waiting is no error. A feed that is behind, and does not catch up, logs the
@@ -376,10 +380,12 @@ impl fmt::Debug for WatchRange {
 /// - [`Error::Protocol`]: a commit came after its checkpoint, so an earlier batch lacks it. Look
 ///   for a writer whose timestamps are not from this cluster's PD, and copy the range again.
 ///
-/// It ends without an error when the client is closed. Dropping it ends its subscriptions. The
-/// feeds of a client share one stream to each store, but those with a disk can have their own. A
-/// feed that is not read does not delay the others. If one fills a slow link, the others move to a
-/// new stream.
+/// When the client is closed, the feed ends without an error. Dropping the feed ends its
+/// subscriptions.
+///
+/// The feeds of a client share one stream to each store, but a feed with
+/// [`spill_to`](WatchRange::spill_to) can have its own streams. A feed that is not read does not
+/// delay the other feeds. If one feed saturates a slow link, the other feeds move to a new stream.
 #[must_use = "dropping the feed ends it"]
 pub struct ChangeFeed {
     shared: Arc<SharedFeed>,

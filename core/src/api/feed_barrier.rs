@@ -26,7 +26,8 @@ pub(super) struct FeedBarrier {
     client_barriers: Arc<Barriers>,
     name: String,
     ttl: Duration,
-    /// Shortens its intervals, so that feeds that have started together do not move together.
+    /// The percentage of the full interval that this feed waits. It is random, so that feeds that
+    /// have started together do not move together.
     jitter_percent: u32,
     barrier: Option<Barrier>,
 }

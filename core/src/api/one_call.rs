@@ -5,6 +5,7 @@ use std::slice;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
+use super::transaction::WriteIntent;
 use super::transaction_client::TransactionClient;
 use crate::base::{Committed, Key, Result, Value};
 use crate::call::counted;
@@ -72,9 +73,9 @@ impl TransactionClient {
     /// This takes two round trips: a timestamp and a one-phase or async commit. It takes four if
     /// the [configuration](crate::config::TxnConfig) turns both off. The commit is ordered after
     /// every commit that was acknowledged before the call began. After a conflict the call starts
-    /// again with a new timestamp, until its [timeout](Self::with_timeout), or without one in up to
-    /// 100 attempts. Up to 16 such writes of a client to one key run together. On a
-    /// [busy key](Self#busy-keys), a write that keeps meeting locks takes one itself.
+    /// again with a new timestamp, until its [timeout](Self::with_timeout), or for up to 100
+    /// attempts if it has no timeout. Up to 16 such writes of a client to one key run together. On
+    /// a [busy key](Self#busy-keys), a write that keeps meeting locks locks the key itself.
     ///
     /// If another transaction has locked the key, as a worker does with its job, the call waits
     /// until that transaction ends.
@@ -124,8 +125,12 @@ impl TransactionClient {
     ///
     /// As [`put`](Self::put).
     pub async fn insert(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<Committed> {
-        self.write_blindly("insert", &[(key.into(), Some(value.into()))], true)
-            .await
+        self.write_blindly(
+            "insert",
+            &[(key.into(), Some(value.into()))],
+            WriteIntent::Insert,
+        )
+        .await
     }
 
     /// Deletes a key, whether or not it exists. It commits like [`put`](Self::put), but also while
@@ -178,7 +183,11 @@ impl TransactionClient {
         });
         let unsent = match writes {
             Ok(writes) if writes.is_empty() => Ok(Committed::default()),
-            Ok(writes) => return self.write_blindly("batch_put", &writes, false).await,
+            Ok(writes) => {
+                return self
+                    .write_blindly("batch_put", &writes, WriteIntent::Overwrite)
+                    .await;
+            }
             Err(error) => Err(error),
         };
         counted!(self.handle, "batch_put", UNLIMITED, |_| unsent).await
@@ -193,6 +202,6 @@ impl TransactionClient {
         if self.handle.call_options.group_commit {
             return self.write_in_group(label, write);
         }
-        self.write_blindly(label, slice::from_ref(write), false)
+        self.write_blindly(label, slice::from_ref(write), WriteIntent::Overwrite)
     }
 }

@@ -215,14 +215,15 @@ impl RawClient {
     ///
     /// Safe at any time: the call changes no data.
     pub async fn ttl(&self, key: impl Into<Key>) -> Result<Option<Ttl>> {
-        self.ttl_of(key.into()).await
+        self.get_key_ttl(key.into()).await
     }
 
     /// Writes a value, which may be empty.
     ///
     /// A write whose response is late or lost is sent again. If a proxy or the store has delayed
-    /// the first attempt, that can be applied after this call has succeeded, and undo a newer
-    /// write. This holds for all raw writes except compare-and-swap. Transactions are not affected.
+    /// the first attempt, that attempt can be applied after this call has succeeded, and undo a
+    /// newer write. This holds for all raw writes except compare-and-swap. Transactions are not
+    /// affected.
     ///
     /// # Errors
     ///
@@ -233,7 +234,7 @@ impl RawClient {
     ///
     /// The value may or may not be written.
     pub async fn put(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<()> {
-        self.put_for(key.into(), value.into(), None).await
+        self.put_key(key.into(), value.into(), None).await
     }
 
     /// Writes a value that expires after `ttl`. TiKV rejects it unless it runs with
@@ -265,7 +266,7 @@ impl RawClient {
         value: impl Into<Value>,
         ttl: Duration,
     ) -> Result<()> {
-        self.put_for(key.into(), value.into(), Some(ttl)).await
+        self.put_key(key.into(), value.into(), Some(ttl)).await
     }
 
     /// Writes many values. If a key occurs several times, the last value wins. Not atomic: each
@@ -510,7 +511,7 @@ impl RawClient {
     ///
     /// Part of the range may be deleted.
     pub async fn delete_range(&self, range: impl Into<KeyRange>) -> Result<()> {
-        self.delete_all(range.into()).await
+        self.delete_key_range(range.into()).await
     }
 
     /// Calculates the checksum of a range, several regions at once. TiKV reads all of it, each
@@ -643,14 +644,14 @@ impl RawClient {
         }))
     }
 
-    fn ttl_of(&self, key: Key) -> BoxFuture<'_, Result<Option<Ttl>>> {
+    fn get_key_ttl(&self, key: Key) -> BoxFuture<'_, Result<Option<Ttl>>> {
         boxed(counted!(self.handle, "raw_ttl", RAW_MS, |call| {
             self.raw().ttl(call, &key).await
         }))
     }
 
     /// Writes a value that expires after `ttl`, or never if that is `None`.
-    fn put_for(&self, key: Key, value: Value, ttl: Option<Duration>) -> BoxFuture<'_, Result<()>> {
+    fn put_key(&self, key: Key, value: Value, ttl: Option<Duration>) -> BoxFuture<'_, Result<()>> {
         boxed(counted!(self.handle, "raw_put", RAW_MS, |call| {
             let ttl_secs = ttl.map_or(Ok(0), whole_seconds)?;
             call.note(Measure::RawWrite {
@@ -693,7 +694,7 @@ impl RawClient {
         }))
     }
 
-    fn delete_all(&self, range: KeyRange) -> BoxFuture<'_, Result<()>> {
+    fn delete_key_range(&self, range: KeyRange) -> BoxFuture<'_, Result<()>> {
         boxed(counted!(self.handle, "raw_delete_range", RAW_MS, |_| {
             let (range, last) = split_delete_range(&self.handle.call_options.config, range)?;
             let mut client = self.for_steps();
@@ -754,7 +755,7 @@ impl RawClient {
         message: M,
         range: KeyRange,
     ) -> Replies<M::Response> {
-        let request = self.send(message).of_call(call).over([range]);
+        let request = self.send(message).with_call_label(call).over([range]);
         let config = &self.handle.call_options.config;
         let request = request.concurrency(RawWork::WholeRegions.concurrency(config));
         request.per_store(requests_per_store(config)).stream()

@@ -40,8 +40,8 @@ use crate::wire::{Command, Response, TikvRequest};
 /// - `ResolveLock` with keys but no `start_version`;
 /// - `CoprocessorStream` with another `tp` than 103, that of a query plan;
 /// - `BatchCoprocessor`, `DispatchMppTask`, `CancelMppTask` or `EstablishMppConnection` to a TiKV
-///   store. A store with the label `batch-coprocessor=true`, as the mock's with a plugin, gets the
-///   first.
+///   store. The exception is `BatchCoprocessor` to a store with the label `batch-coprocessor=true`,
+///   such as a mock store with a plugin.
 ///
 /// # Examples
 ///
@@ -210,12 +210,12 @@ impl<M: TikvRequest> Request<M> {
     /// [`stream`](Self::stream).
     ///
     /// For messages that have ranges: coprocessor requests, checksums, deletions of ranges and
-    /// flashbacks. A coprocessor request with `max_keys_read` is refused, since its
-    /// response may cover only a part of the ranges. One with a page size must be
+    /// flashbacks. A coprocessor request with `max_keys_read` is refused, since its response may
+    /// cover only a part of the ranges. A request with a page size must be
     /// [`paged`](Request::paged).
     ///
-    /// These ranges replace those in the message. If it has any, reaching beyond them is
-    /// [invalid](crate::Error::InvalidArgument). Before a deletion, read the warning at
+    /// These ranges replace those in the message. If the message has ranges, reaching beyond them
+    /// is [invalid](crate::Error::InvalidArgument). Before a deletion, read the warning at
     /// [`KeyRange`].
     pub fn over<R: Into<KeyRange>>(self, ranges: impl IntoIterator<Item = R>) -> Self {
         let ranges = ranges.into_iter().map(Into::into).collect();
@@ -268,8 +268,9 @@ impl<M: TikvRequest> Request<M> {
     /// `requests.range_timeout`. An attempt timeout does not apply. A resource group pays only for
     /// the first response. [`paged`](Self::paged) requests have none of these limits.
     ///
-    /// Prefer those: TiKV never frees the request tracker of a stream. After 262,144 streams, a
-    /// store reports no details of RocksDB or of writes to any client, until it restarts.
+    /// Prefer paged requests: TiKV never frees the request tracker of a stream. After 262,144
+    /// streams, a store reports no details of RocksDB or of writes to any client, until it
+    /// restarts.
     ///
     /// ```
     /// # mod tikv { pub use tikv_core::wire as request; }
@@ -299,7 +300,7 @@ impl<M: TikvRequest> Request<M> {
     }
 
     /// Names the call in logs and metrics.
-    pub(super) fn of_call(mut self, name: &'static str) -> Self {
+    pub(super) fn with_call_label(mut self, name: &'static str) -> Self {
         self.sender.label = name;
         self
     }

@@ -28,8 +28,8 @@ impl TransactionClient {
     /// its expired locks while a late prewrite commits the other keys.
     ///
     /// [`Gc::delete_range`](crate::Gc::delete_range) and
-    /// [`unsafe_destroy_range`](crate::Gc::unsafe_destroy_range) erase the records of commits.
-    /// After one over a key of the transaction, `NotCommitted` may be wrong.
+    /// [`unsafe_destroy_range`](crate::Gc::unsafe_destroy_range) erase the records of commits. If
+    /// such a deletion has covered a key of the transaction, `NotCommitted` may be wrong.
     ///
     /// ```
     /// # use tikv_core::{Error, Outcome, Result, TransactionClient};

@@ -29,9 +29,10 @@ use crate::wire::TikvRequest;
 /// [`close`](Self::close) first waits for it.
 ///
 /// A client need not be replaced after an outage. From 10 s after the cluster has recovered, its
-/// new calls succeed wherever those of a new client do. After 90 s of use, they also need no more
-/// requests. A connection that hangs without being closed can add up to 3 minutes. An earlier call
-/// may still wait for a lost response, for up to `requests.timeout`.
+/// new calls succeed wherever those of a new client do. After 90 s of use, its calls also need no
+/// more requests than those of a new client. A connection that hangs without being closed can add
+/// up to 3 minutes. An earlier call may still wait for a lost response, for up to
+/// `requests.timeout`.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -93,15 +94,15 @@ impl TransactionClient {
     /// a commit that may have taken effect, the call fails as
     /// [undetermined](crate::Error::is_undetermined) and the commit continues in the background.
     ///
-    /// A call keeps trying until then, unless `lock_timeout` or a limit that the program has set
-    /// ends it sooner. Its error names what it waited for.
+    /// A call keeps trying until the timeout, unless `lock_timeout` or a limit that the program has
+    /// set ends it sooner. Its error names what it waited for.
     ///
     /// The timeout includes retries and lock waits. It also applies to each call of the
     /// transactions and snapshots that the client creates. A pessimistic call that still waits for
     /// a lock fails with [`Error::Locked`](crate::Error::Locked) shortly before its deadline.
     ///
-    /// In a round of garbage collection and in scans of locks, it covers each step. It does not
-    /// limit the wait for a change in a feed or in a watch of PD.
+    /// In a round of garbage collection and in scans of locks, the timeout applies to each step. It
+    /// does not limit the wait for a change in a feed or in a watch of PD.
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         self.with(|call_options| call_options.timeout = Some(timeout))
     }

@@ -86,7 +86,7 @@ impl Regions {
                 probed.map_err(|error| error.or_last(|| store.timeout_error()))
             });
             try_join_all(checks).await?;
-            Ok(Store::all_of(listed, &stores.table, call.now()))
+            Ok(Store::from_pd_list(listed, &stores.table, call.now()))
         })
         .await
     }

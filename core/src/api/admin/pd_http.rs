@@ -23,7 +23,7 @@ impl Pd {
     /// The request is repeated if it was not sent, or if PD had no leader to execute it. Only an
     /// [idempotent](HttpRequest::is_idempotent) one is also repeated after its response was lost,
     /// until the client's timeout or, without one, until three attempts have timed out.
-    /// Interceptors do not see it.
+    /// Interceptors do not see HTTP requests.
     ///
     /// The request has the client's TLS options, connector and timeout. PD does not check its
     /// cluster id, so the client first asks the server for its id, unless it has just done so. A

@@ -352,7 +352,7 @@ impl Regions {
     ///
     /// The regions loaded so far stay in the cache.
     pub async fn warm_up(&self, range: impl Into<KeyRange>) -> Result<usize> {
-        self.load(range.into()).await
+        self.load_range(range.into()).await
     }
 
     /// Loads the regions of a range from PD even if they are cached, and returns their number.
@@ -367,7 +367,7 @@ impl Regions {
     ///
     /// The regions loaded so far stay in the cache.
     pub async fn reload(&self, range: impl Into<KeyRange>) -> Result<usize> {
-        self.load_again(range.into()).await
+        self.reload_range(range.into()).await
     }
 
     /// Removes a region from the cache, unless a different epoch of it is cached. The next request
@@ -392,7 +392,7 @@ impl Regions {
         let run = counted!(self.handle, "stores", LOCATE_MS, |call| {
             let stores = &self.handle.cluster.stores;
             let listed = stores.list(call).await?;
-            Ok(Store::all_of(listed, &stores.table, call.now()))
+            Ok(Store::from_pd_list(listed, &stores.table, call.now()))
         });
         boxed(run).await
     }
@@ -502,7 +502,7 @@ impl Regions {
         }))
     }
 
-    fn load_again(&self, range: KeyRange) -> BoxFuture<'_, Result<usize>> {
+    fn reload_range(&self, range: KeyRange) -> BoxFuture<'_, Result<usize>> {
         boxed(counted!(self.handle, "warm_up", LOCATE_MS, |call| {
             self.handle.cluster.reload_regions(call, range).await
         }))
@@ -540,7 +540,7 @@ impl Regions {
         Ok(())
     }
 
-    fn load(&self, range: KeyRange) -> BoxFuture<'_, Result<usize>> {
+    fn load_range(&self, range: KeyRange) -> BoxFuture<'_, Result<usize>> {
         boxed(counted!(self.handle, "warm_up", LOCATE_MS, |call| {
             let regions = &self.handle.cluster.regions;
             Ok(regions.cover(call, &[range]).await?.len())
@@ -613,7 +613,7 @@ impl Peer {
 
 impl Store {
     /// The stores that PD has listed, sorted by id.
-    pub(super) fn all_of(
+    pub(super) fn from_pd_list(
         mut listed: Vec<metapb::Store>,
         table: &store::StoreTable,
         now: Instant,

@@ -198,11 +198,11 @@ fn check_authority(authority: &str, may_name_host: bool) -> Result<(), String> {
     } else if inside.is_none() && host.contains('%') {
         character_problem('%')
     } else if port.is_empty() && !may_name_host {
-        format!("is not host:port: it has no port; {DEFAULT_PORT}")
+        format!("is not host:port: it has no port; {PORT_HINT}")
     } else if port.is_empty() {
-        format!("is not host:port: {host:?} has no port; {DEFAULT_PORT}")
+        format!("is not host:port: {host:?} has no port; {PORT_HINT}")
     } else if !matches!(port.parse::<u16>(), Ok(1..)) {
-        format!("is not host:port: its port is not a number from 1 to 65535; {DEFAULT_PORT}")
+        format!("is not host:port: its port is not a number from 1 to 65535; {PORT_HINT}")
     } else {
         return Ok(());
     };
@@ -212,7 +212,9 @@ fn check_authority(authority: &str, may_name_host: bool) -> Result<(), String> {
 /// The error message for an `@` that follows the text `before`.
 fn user_problem(before: &str) -> String {
     if before.contains('?') {
-        format!("a PD endpoint has `@` in a parameter, or after a password; remove it: {KNOWN}")
+        format!(
+            "a PD endpoint has `@` in a parameter, or after a password; remove it: {QUERY_HINT}"
+        )
     } else {
         "a PD endpoint has a user name or password before `@`; remove them, since PD identifies \
          clients by TLS certificates (Config::with_tls)"
@@ -267,14 +269,18 @@ fn keyspaces(query: &str) -> Result<Vec<Keyspace>, String> {
                 }
             }
             _ if given.is_none() || name.is_empty() || !name.chars().all(is_plain) => {
-                return Err(format!("has a parameter that is not name=value; {KNOWN}"));
+                return Err(format!(
+                    "has a parameter that is not name=value; {QUERY_HINT}"
+                ));
             }
             _ if is_about_tls(name) => {
                 return Err(format!(
                     "has the parameter `{name}`; remove it, and configure TLS with Config::with_tls"
                 ));
             }
-            _ => return Err(format!("has the unknown parameter `{name}`; {KNOWN}")),
+            _ => {
+                return Err(format!("has the unknown parameter `{name}`; {QUERY_HINT}"));
+            }
         }
     }
     Ok(keyspaces)
@@ -294,10 +300,10 @@ fn is_about_tls(name: &str) -> bool {
     ];
     let name = name.to_ascii_lowercase();
     let words = || name.split(['-', '_', '.']);
-    let is_known = |word| SUBJECTS.contains(&word) || QUALIFIERS.contains(&word);
+    let is_tls_word = |word| SUBJECTS.contains(&word) || QUALIFIERS.contains(&word);
     name.starts_with("tls")
         || name.starts_with("ssl")
-        || words().all(is_known) && words().any(|word| SUBJECTS.contains(&word))
+        || words().all(is_tls_word) && words().any(|word| SUBJECTS.contains(&word))
 }
 
 fn is_plain(character: char) -> bool {
@@ -321,8 +327,8 @@ fn decode(value: &str) -> Option<String> {
 }
 
 pub(super) const HTTPS: &str = "https://";
-const DEFAULT_PORT: &str = "PD listens on port 2379 by default";
-const KNOWN: &str = "only `keyspace`, `keyspaceName` and `disableGC` are known";
+const PORT_HINT: &str = "PD listens on port 2379 by default";
+const QUERY_HINT: &str = "only `keyspace`, `keyspaceName` and `disableGC` are known";
 
 #[cfg(test)]
 mod tests {

@@ -22,13 +22,13 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A transaction that has to stay open for longer than the GC retention time needs a barrier at its
 /// [start](crate::Transaction::start_timestamp): without one, it is rolled back.
 ///
-/// It is renewed in the background, and removed there when it is dropped; closing the client waits
-/// for that. If this process ends first, PD keeps it for its time to live, and up to a third
-/// longer: each renewal also covers the time until the next one.
+/// The barrier is renewed in the background. When it is dropped, a background task removes it, and
+/// closing the client waits for that task. If this process ends first, PD keeps the barrier for its
+/// time to live, and up to a third longer: each renewal also covers the time until the next one.
 ///
-/// To continue in another process, [`leave`](Self::leave) it, and set one with the same name there.
-/// If two processes hold the same name, dropping either barrier removes it for both until the next
-/// renewal. An early return with `?` drops it, too.
+/// To continue in another process, [`leave`](Self::leave) the barrier, and set a barrier with the
+/// same name in that process. If two processes hold the same name, dropping either barrier removes
+/// it for both until the next renewal. An early return with `?` drops it, too.
 ///
 /// So a read can resume after a restart. Choose a time to live that is longer than the restart, and
 /// save the timestamp and [`Scan::remaining`](crate::Scan::remaining) with each batch of output.
@@ -69,7 +69,7 @@ pub struct Barrier {
     /// Aborted once another barrier has replaced this one.
     renewals: AbortHandle,
     /// Aborted by [`leave`](Self::leave), which stops the renewals too.
-    held: AbortHandle,
+    leave_signal: AbortHandle,
 }
 
 impl Barrier {
@@ -104,7 +104,7 @@ impl Barrier {
             });
         }
 
-        let (held, until_left) = AbortHandle::new_pair();
+        let (leave_signal, until_left) = AbortHandle::new_pair();
         let renew = Abortable::new(renew(gc.clone(), name.to_owned(), at, ttl), until_left);
         runtime.spawn(Abortable::new(renew, registration));
         Ok(Barrier {
@@ -112,7 +112,7 @@ impl Barrier {
             name: name.to_owned(),
             at,
             renewals,
-            held,
+            leave_signal,
         })
     }
 
@@ -139,7 +139,7 @@ impl Barrier {
     /// ```
     #[doc(alias = "detach")]
     pub fn leave(self) {
-        self.held.abort();
+        self.leave_signal.abort();
     }
 }
 
@@ -148,12 +148,12 @@ impl Drop for Barrier {
         let gc = self.gc.clone();
         let name = std::mem::take(&mut self.name);
         let renewals = self.renewals.clone();
-        let is_left = self.held.is_aborted();
+        let is_left = self.leave_signal.is_aborted();
         // Closing the client waits for this.
         let running = gc.handle.cluster.background.enter();
         Runtime::new(self.gc.handle.driver.clone()).spawn(async move {
             let _running = running;
-            // If it fails, the barrier expires.
+            // If the removal fails, the barrier expires.
             let _ = gc.end_barrier(&name, &renewals, is_left).await;
         });
     }

@@ -60,11 +60,11 @@ const DESTROY_TIMEOUT: Duration = Duration::from_secs(300);
 /// All [keyspaces](crate::Keyspace) share the safe point of the cluster. Clients in a keyspace can
 /// set barriers, but rounds need a client without a keyspace, or [`GcRun::all_keyspaces`]. Only
 /// next-generation clusters ([`next_gen`](crate::ProtocolConfig::next_gen)) can collect a keyspace
-/// by its own safe point. On others, do not create a keyspace with
+/// by its own safe point. On other clusters, do not create a keyspace with
 /// `gc_management_type = keyspace_level`: TiKV ignores its safe point, and would remove versions
 /// there while locks are unresolved, which can lose committed writes. So with PD `master`, rounds
-/// are refused until it is archived, and no old versions are removed in the whole cluster. PD 8.5
-/// does not know the setting, so this begins with the upgrade.
+/// are refused until that keyspace is archived, and no old versions are removed in the whole
+/// cluster. PD 8.5 does not know the setting, so the refusals begin when PD is upgraded.
 ///
 /// A client without a keyspace lists and resolves the locks of all keyspaces, but cannot delete
 /// their data.
@@ -125,7 +125,7 @@ impl Gc {
     /// zero before the first one.
     ///
     /// A round advances [`safe_point`](Self::safe_point) first, even if it fails later. So alert on
-    /// the age of this one.
+    /// the age of the collected safe point.
     ///
     /// ```
     /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
@@ -151,7 +151,8 @@ impl Gc {
     /// to seconds. See [`Barrier`].
     ///
     /// The safe point stops at [`at.previous()`](Timestamp::previous), so that a transaction that
-    /// began at `at` can commit. If it has reached `at` already, the barrier protects reads only.
+    /// began at `at` can commit. If the safe point has reached `at` already, the barrier protects
+    /// reads only.
     ///
     /// ```
     /// # use std::time::Duration;

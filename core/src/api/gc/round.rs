@@ -90,9 +90,9 @@ impl Gc {
 /// TiDB's retention time is `tidb_gc_life_time`, and [`Timestamp::from_gc_time`] parses the safe
 /// point that it keeps in `mysql.tidb`.
 ///
-/// On PD 8.5, collectors can overwrite each other's safe point. A round starts again if its own was
-/// lowered, and fails after three attempts. A lowered value that goes unnoticed can make a reader
-/// that has lost PD miss rows, so use one kind of collector there.
+/// On PD 8.5, collectors can overwrite each other's safe point. A round starts again if its safe
+/// point was lowered, and fails after three attempts. A lowered value that goes unnoticed can make
+/// a reader that has lost PD miss rows, so use one kind of collector there.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -151,8 +151,9 @@ impl GcRun {
     /// Lets a client in a keyspace run the round of the cluster, whose safe point it shares. **The
     /// round then applies to the data and transactions of all other keyspaces, too.**
     ///
-    /// Such a client can't reach their locks, so the round connects one without a keyspace, which
-    /// shares its connections but not its interceptors. For other clients this has no effect.
+    /// A client in a keyspace can't reach the locks of other keyspaces, so the round connects a
+    /// second client without a keyspace. The two clients share connections, but not interceptors.
+    /// For other clients this has no effect.
     pub fn all_keyspaces(mut self) -> Self {
         self.in_all_keyspaces = true;
         self

@@ -1,5 +1,6 @@
 //! The read options of snapshots, transactions and requests, each defined once. `$Timeout` is the
-//! type of an attempt timeout. `replica::read_options` holds and checks the values.
+//! type of an attempt timeout. `replica::read_options` holds and checks the values. `setters!` in
+//! `api::call_options` explains the columns.
 
 macro_rules! read_options {
     ($form:ident $change:ident, $Timeout:ty) => {

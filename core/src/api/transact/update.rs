@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 
 use super::group_commit::GroupedCall;
-use crate::api::transaction::{Transaction, TransactionOptions};
+use crate::api::transaction::{Transaction, TransactionOptions, WriteIntent};
 use crate::api::transaction_client::TransactionClient;
 use crate::base::{Committed, Error, Key, Mutex, Result, Value};
 use crate::call::counted;
@@ -180,7 +180,7 @@ impl TransactionClient {
                 };
                 // The value is moved in and out, since its first clone would allocate.
                 let writes = [(key.clone(), value)];
-                txn.write(&writes, false).await?;
+                txn.write(&writes, WriteIntent::Overwrite).await?;
                 let [(_, value)] = writes;
                 Ok((previous, Some(value)))
             };

@@ -77,7 +77,9 @@ impl Candidates {
                 Some(scan) => scan,
                 None => {
                     let range = self.position.rest(self.reverse);
-                    let scan = open(call, self.reads.clone(), range).await?.keys_only();
+                    let scan = scan_rows_to_lock(call, self.reads.clone(), range)
+                        .await?
+                        .keys_only();
                     let scan = if self.reverse { scan.reverse() } else { scan };
                     self.scan.insert(scan.expecting(expected))
                 }
@@ -112,7 +114,7 @@ impl Candidates {
 
 /// Scans the rows that a call locks next: the newest, or in an optimistic transaction those of
 /// `reads`.
-pub(super) async fn open(
+pub(super) async fn scan_rows_to_lock(
     call: &TxnCall<'_>,
     reads: Arc<SnapshotReader>,
     range: KeyRange,
@@ -121,11 +123,11 @@ pub(super) async fn open(
     let mut options = call.options.clone();
     Arc::make_mut(&mut options).is_step = true;
     let Some(locks) = txn.inner.written.locks() else {
-        return Ok(txn.scan_of(reads, options, range, LockedRows::Wait));
+        return Ok(txn.scan_with_reader(reads, options, range, LockedRows::Wait));
     };
     // The versions that the scan reads must not count as conflicts.
     let newest = locks.newest_version(&mut call.step(budget::TSO_MS)).await?;
     let reads = Arc::new(txn.inner.shared.reads(newest));
     // Lock requests do the waiting: `lock_timeout` and the deadlock detector apply to them.
-    Ok(txn.scan_of(reads, options, range, LockedRows::ReturnKeys))
+    Ok(txn.scan_with_reader(reads, options, range, LockedRows::ReturnKeys))
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::call::{TxnCall, txn_call};
-use super::candidates::open;
+use super::candidates::scan_rows_to_lock;
 use super::writes::store;
 use super::{Mode, Transaction};
 use crate::api::read::scan::Scan;
@@ -109,7 +109,7 @@ impl TxnCall<'_> {
         let mut deletions = self
             .scan_deletions(self.visible_rows(range.clone()))
             .await?;
-        let newest = open(self, self.txn.reader(), range).await?;
+        let newest = scan_rows_to_lock(self, self.txn.reader(), range).await?;
         deletions.extend(self.scan_deletions(newest).await?);
         deletions.sort_by(|(one, _), (other, _)| one.cmp(other));
         deletions.dedup();
@@ -120,7 +120,7 @@ impl TxnCall<'_> {
     fn visible_rows(&self, range: KeyRange) -> Scan {
         let txn = self.txn;
         let options = Arc::new(self.options_of_steps());
-        txn.scan_of(txn.reader(), options, range, LockedRows::Wait)
+        txn.scan_with_reader(txn.reader(), options, range, LockedRows::Wait)
             .recorded()
     }
 
@@ -132,7 +132,7 @@ impl TxnCall<'_> {
         options.set_reads(|reads| reads.isolation = Isolation::ReadCommittedCheck);
         // The transaction's reader would bypass the locks of later commits that it has met.
         let reads = Arc::new(txn.inner.shared.reads(txn.read_timestamp()));
-        let scan = txn.scan_of(reads, Arc::new(options), range, LockedRows::Wait);
+        let scan = txn.scan_with_reader(reads, Arc::new(options), range, LockedRows::Wait);
         scan.with_handled_errors().in_one_call()
     }
 
@@ -146,7 +146,7 @@ impl TxnCall<'_> {
     async fn scan_deletions(&self, scan: Scan) -> Result<Vec<KeyWrite>> {
         let mut scan = scan.keys_only();
         let deadline = self.options.deadline(self.io.began());
-        let limit = self.txn.lock().total_limit();
+        let limit = self.txn.lock_buffer().total_limit();
 
         let mut deletions = Vec::new();
         let mut size = 0;
@@ -165,7 +165,7 @@ impl TxnCall<'_> {
         self.txn.buffer().check_writes(deletions)?;
         let keys: Vec<Key> = deletions.iter().map(|(key, _)| key.clone()).collect();
         let locked = self.lock(&keys, self.txn.permanent_locks()).await?;
-        let buffer = self.txn.lock();
+        let buffer = self.txn.lock_buffer();
         let has_row = |key: &&Key| match buffer.lookup(key) {
             Ok(Overlay::Unknown) => locked.get(*key).is_some_and(|it| it.exists),
             own => matches!(own, Ok(Overlay::Value(_))),

@@ -45,7 +45,8 @@ use crate::txn::pessimistic::TxnLocks;
 /// The statement owns the exclusive locks that `lock_keys` takes on a single key. All other locks
 /// are held until the transaction ends: those that `lock_keys` takes on several keys or in share
 /// mode, and those of writes and of reads for update. The transaction's first lock is its primary,
-/// which all others name. So it stays too, once the transaction keeps any other.
+/// which all its other locks refer to. So if the transaction keeps any other lock, it also keeps
+/// the primary lock.
 ///
 /// # Dropping
 ///

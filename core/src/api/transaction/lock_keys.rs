@@ -33,8 +33,8 @@ use crate::txn::pessimistic::{LockOptions, LockedKey};
 /// Once the transaction has a lock, ten joined puts thus take one round trip, and ten awaited puts
 /// take ten. A call locks its regions concurrently, in no fixed order.
 ///
-/// A lock that a request takes after it has timed out is removed when its response arrives, or else
-/// expires.
+/// If a request times out and TiKV still grants its lock, the client removes the lock when the late
+/// response arrives. If no response arrives, the lock expires.
 ///
 /// ```
 /// # use tikv_core::{Error, Result, Transaction};
@@ -53,9 +53,10 @@ use crate::txn::pessimistic::{LockOptions, LockedKey};
 ///
 /// # Errors
 ///
-/// After an error, the locks that this call took are removed in the background, and the transaction
-/// may continue; [`Transaction::wait_for_release`] waits for that. They stay if only the read of a
-/// value that was locked before has failed.
+/// If the call fails, the transaction may continue, and the locks that the call took are removed in
+/// the background. [`Transaction::wait_for_release`] waits for their removal. There is one
+/// exception: if the call locks all its keys, and then fails to read the value of a key that an
+/// earlier call had locked, all locks stay.
 ///
 /// - [`Error::Locked`]: another transaction held a lock for longer than this call may wait;
 /// - [`Error::Deadlock`]: the lock holder waits for this transaction; the error contains the cycle.
@@ -103,7 +104,8 @@ impl LockKeys {
         LockKeys {
             txn: txn.clone(),
             options: LockOptions {
-                // Only a call on one key belongs to a statement. Keys that are locked count too.
+                // If the call names several distinct keys, its locks belong to the transaction and
+                // not to a fair-locking statement, even if some of the keys are already locked.
                 is_permanent: keys.iter().any(|key| *key != keys[0]),
                 reports_conflicts: true,
                 ..txn.permanent_locks()
@@ -140,9 +142,9 @@ impl LockKeys {
     /// Locks only keys that have a value, and reads the values. If the transaction has no locks
     /// yet, pass a single key. (client-go: `LockOnlyIfExists`)
     ///
-    /// Can fail with [`Error::WriteConflict`] if another transaction has inserted one of the keys,
-    /// and another lock request of this one was lost or had a higher
-    /// [`for_update_ts`](Self::for_update_ts).
+    /// If another lock request of this transaction was lost or had a higher
+    /// [`for_update_ts`](Self::for_update_ts), and another transaction has inserted one of the
+    /// keys, the call can fail with [`Error::WriteConflict`].
     pub fn only_if_exists(self) -> Self {
         self.with("only_if_exists", |options| {
             options.only_if_exists = true;
@@ -156,10 +158,12 @@ impl LockKeys {
     /// not even this one. For rows that a write depends on, such as those that a foreign key
     /// references. (client-go: `InShareMode`)
     ///
-    /// The transaction must already have locked another key, as each write does. It then uses
-    /// two-phase commit. All stores need TiKV 8.5.6; otherwise the call fails with
-    /// [`Error::Unsupported`]. In a statement, the call takes exclusive locks if the attempt
-    /// before has locked one of its keys.
+    /// The transaction must already have locked another key, as each write does. A transaction with
+    /// shared locks uses two-phase commit. If a store is older than TiKV 8.5.6, the call fails with
+    /// [`Error::Unsupported`].
+    ///
+    /// If a statement with [fair locking](crate::FairLocking) is retried, and its previous attempt
+    /// has locked one of this call's keys, the call takes exclusive locks instead of shared ones.
     ///
     /// ```
     /// # async fn example(txn: tikv_core::Transaction) -> tikv_core::Result<()> {
@@ -186,7 +190,7 @@ impl LockKeys {
     /// conflict instead, and after a retry `at` must not be below the statement's timestamp.
     ///
     /// A [stale](Transaction::set_stale_read) or [`ReadCommitted`](crate::Isolation::ReadCommitted)
-    /// read may miss a commit before `at`. So after one, the call fails as
+    /// read may miss a commit before `at`. So after such a read, the call fails as
     /// [invalid](Error::InvalidArgument) unless `at` is above the timestamp of that read. Reads of
     /// a [`Snapshot`](crate::Snapshot) are not checked.
     pub fn for_update_ts(self, at: Timestamp) -> Self {

@@ -108,10 +108,10 @@ impl TxnCall<'_> {
         let mut locked = self.lock(keys, options).await?;
         let own = self.txn.buffered(keys)?;
         self.read_locked(&mut locked, unwritten(keys, &own)).await?;
-        self.visible(keys, own, locked).await
+        self.visible_values(keys, own, locked).await
     }
 
-    async fn visible(
+    async fn visible_values(
         &self,
         keys: &[Key],
         own: Vec<Overlay>,

@@ -125,12 +125,13 @@ impl Transaction {
     /// Returns whether heartbeats have stopped extending the transaction's locks, so that other
     /// transactions can take its keys (client-go: `LockCtx.LockExpired`).
     ///
-    /// They end when it is older than [`max_lock_ttl`](crate::config::TxnConfig::max_lock_ttl)
-    /// (`max_pipelined_lock_ttl` if it is pipelined), when one finds the primary lock gone, or when
-    /// a flush fails. The result is also `true` while none has succeeded for
-    /// [`lock_ttl`](crate::config::TxnConfig::lock_ttl), until one does.
-    /// This call sends no request, and does not learn of the loss of another lock than the primary.
-    /// Only the commit checks all locks.
+    /// Heartbeats end when the transaction is older than
+    /// [`max_lock_ttl`](crate::config::TxnConfig::max_lock_ttl) (`max_pipelined_lock_ttl` if it is
+    /// pipelined), when a heartbeat finds the primary lock gone, or when a flush fails. The result
+    /// is also `true` while no heartbeat has succeeded for
+    /// [`lock_ttl`](crate::config::TxnConfig::lock_ttl), until one does. This call sends no
+    /// request, and does not learn of the loss of another lock than the primary. Only the commit
+    /// checks all locks.
     ///
     /// A pessimistic transaction can still commit if no other has written or locked its keys; see
     /// [`fail_on_expired_locks`](super::TransactionOptions::fail_on_expired_locks). A pipelined
@@ -162,8 +163,8 @@ impl Transaction {
     /// (client-go: `sendTxnHeartBeat`).
     ///
     /// Returns the TTL of the lock, which counts from the start timestamp. `None`: the transaction
-    /// has no pessimistic lock, another has removed it, or it is older than
-    /// [`max_lock_ttl`](crate::config::TxnConfig::max_lock_ttl).
+    /// has no pessimistic lock, another transaction has removed the lock, or this transaction is
+    /// older than [`max_lock_ttl`](crate::config::TxnConfig::max_lock_ttl).
     ///
     /// # Errors
     ///

@@ -61,6 +61,7 @@ pub use self::options::{AssertionLevel, DiskFullPolicy, Mode, TransactionOptions
 use self::read_options::ReadState;
 pub(super) use self::reservation::Reservation;
 pub use self::savepoints::Savepoint;
+pub(super) use self::writes::WriteIntent;
 use self::written::WrittenState;
 use super::call_errors::CallErrors;
 use super::shared::Shared;
@@ -148,8 +149,9 @@ use crate::txn::removals::Removals;
 /// attempt of [`transact`](crate::TransactionClient::transact) ends or is dropped, or when the last
 /// clone is dropped. A [`LockKeys`](crate::LockKeys), a [`ScanForUpdate`](crate::ScanForUpdate) and
 /// a [`FairLocking`] each hold a clone. Without a commit, its locks are removed in the background.
-/// If the driver ends with it, they stay until they expire; await [`rollback`](Self::rollback) in
-/// that case, or set [`keep_driver`](TransactionOptions::keep_driver).
+/// If the driver stops when the transaction is dropped, the locks stay until they expire; await
+/// [`rollback`](Self::rollback) in that case, or set
+/// [`keep_driver`](TransactionOptions::keep_driver).
 ///
 /// Clones also share its locks. So a lock does not exclude the task of another clone, and a
 /// statement with fair locking includes the `lock_keys` calls of all clones.
@@ -159,9 +161,9 @@ use crate::txn::removals::Removals;
 ///
 /// - Writes, lock calls, `commit` and `rollback` fail. So does a scan for update, even for rows
 ///   that it has locked ahead. A running lock call succeeds only if the commit includes its locks.
-/// - Plain reads and scans still see the data at their timestamp and the transaction's writes,
-///   also after a rollback. Those of a pipelined transaction fail. So do those of a serializable
-///   one once its commit has begun, unless they read only its own writes by key.
+/// - Plain reads and scans still see the data at their timestamp and the transaction's writes, also
+///   after a rollback. In a pipelined transaction, they fail. In a serializable transaction, they
+///   fail once its commit has begun, unless they read only its own writes by key.
 /// - A [`Snapshot`](crate::Snapshot) sees each commit whole or not at all.
 /// - The deadline of `transact` applies only to calls that begin before it ends.
 ///
@@ -289,7 +291,7 @@ impl Transaction {
 
     /// The keys that the transaction writes or locks, sorted.
     pub(super) fn touched_keys(&self) -> Vec<Key> {
-        let buffer = self.lock();
+        let buffer = self.lock_buffer();
         let entries = buffer.iter_with_flags(..);
         let touched = entries.filter(|it| it.value().is_some() || it.flags().is_locked());
         touched.map(|entry| entry.to_key()).collect()
@@ -300,7 +302,7 @@ impl Transaction {
         let Some(reads) = &self.inner.read_set else {
             return Vec::new();
         };
-        let buffer = self.lock();
+        let buffer = self.lock_buffer();
         let writes = buffer.iter(..).map(|it| (it.to_key(), it.is_delete()));
         reads.lock().ranges_changed_by(writes)
     }
@@ -310,8 +312,8 @@ impl Transaction {
         self.for_update_timestamp() > self.inner.start_ts
     }
 
-    /// The end of its wait in a queue for its first lock, if it is a pessimistic attempt that had
-    /// one.
+    /// The time at which a pessimistic attempt got its first lock, if it had to queue for that
+    /// lock.
     pub(super) fn first_locked_at(&self) -> Option<Instant> {
         self.inner.first_lock.taken_at.get().copied()
     }
@@ -325,7 +327,8 @@ impl Transaction {
         self.inner.is_start_ts_read.load(Ordering::Relaxed)
     }
 
-    fn lock(&self) -> MutexGuard<'_, MemBuffer> {
+    /// Unlike [`buffer`](Self::buffer), this does not close the buffer of an ended transaction.
+    fn lock_buffer(&self) -> MutexGuard<'_, MemBuffer> {
         self.inner.buffer.lock()
     }
 

@@ -45,7 +45,7 @@ pub struct TransactionOptions {
     commit_lock_timeout: Option<Duration>,
     omits_heartbeats: bool,
     pub(super) keeps_driver: bool,
-    /// `None` for that of the client, as for `txn_source`.
+    /// If this or `txn_source` is `None`, the client's setting applies.
     disk_full: Option<DiskFullPolicy>,
     txn_source: Option<u64>,
     pub(super) hooks: Hooks,
@@ -146,11 +146,12 @@ impl TransactionOptions {
     ///
     /// # Cost
     ///
-    /// The commit sends nothing if the transaction only reads, and is as usual if it has no scan
-    /// and writes or locks each key that it has read. Otherwise it takes four round trips, and
-    /// transfers the reads again; `async_commit`, `one_pc` and `causal_consistency` have no effect
-    /// then. Readers of the written keys wait for such a commit. Its locks expire after a crash,
-    /// and after twice `txn.lock_ttl` without progress. The reads are kept in memory, up to
+    /// If the transaction only reads, the commit sends nothing. If the transaction has no scan, and
+    /// writes or locks each key that it has read, the commit has no extra cost. Otherwise the
+    /// commit takes four round trips, and transfers the reads again; `async_commit`, `one_pc` and
+    /// `causal_consistency` have no effect then. Readers of the written keys wait for such a
+    /// commit. Its locks expire after a crash, and after twice `txn.lock_ttl` without progress. The
+    /// reads are kept in memory, up to
     /// [`read_set_max_bytes`](crate::config::TxnConfig::read_set_max_bytes).
     ///
     /// **A wide scan of a busy range can starve**: every attempt may find a change. The same holds
@@ -254,8 +255,8 @@ impl TransactionOptions {
 
     /// Sets whether writes and locking reads fail with [`Error::Restart`] once the transaction's
     /// [locks have expired](crate::Transaction::locks_expired). For pessimistic transactions.
-    /// Default off: it continues, and its commit succeeds if no other transaction has written or
-    /// locked its keys (client-go: `LockCtx.LockExpired`).
+    /// Default off: the transaction continues, and its commit succeeds if no other transaction has
+    /// written or locked its keys (client-go: `LockCtx.LockExpired`).
     pub fn fail_on_expired_locks(mut self, on: bool) -> Self {
         self.fail_on_expired_locks = on;
         self
@@ -302,9 +303,9 @@ impl TransactionOptions {
     /// order of their commits, so a snapshot may contain the later one without the earlier one.
     /// Default off: commits are ordered by real time (client-go: `SetCausalConsistency`).
     ///
-    /// The commit is still ordered after all that were acknowledged before the transaction began.
-    /// So this is safe for a [`transact`](crate::TransactionClient::transact) closure that learns
-    /// of other commits only through its own transaction: not through another transaction,
+    /// The commit is still ordered after all commits that were acknowledged before the transaction
+    /// began. So this is safe for a [`transact`](crate::TransactionClient::transact) closure that
+    /// learns of other commits only through its own transaction: not through another transaction,
     /// [`TransactionClient::get`](crate::TransactionClient::get), a channel or shared memory. A
     /// read-modify-write then takes three round trips instead of four.
     pub fn causal_consistency(mut self, only: bool) -> Self {
@@ -327,9 +328,9 @@ impl TransactionOptions {
     }
 
     /// Sets whether reads, lock calls and the commit fail with [`Error::Locked`] at the lock of
-    /// another transaction, without checking whether that has ended. A lock that is a write
-    /// conflict remains one, and a scan with `skip_locked` fails too. Default off. It cannot be on
-    /// for [`transact`](crate::TransactionClient::transact).
+    /// another transaction, without checking whether the lock holder has ended. A lock that is a
+    /// write conflict remains one, and a scan with `skip_locked` fails too. Default off. It cannot
+    /// be on for [`transact`](crate::TransactionClient::transact).
     pub fn fail_on_locks(mut self, on: bool) -> Self {
         self.fail_on_locks = on;
         self
@@ -340,8 +341,8 @@ impl TransactionOptions {
     /// expired are resolved in any case. Default: until the timeout, or the end of the backoff
     /// budget.
     ///
-    /// An async commit that has rolled back early, since its own locks blocked readers, waits this
-    /// long again before it reports the lock.
+    /// If an async commit has rolled back early because its own locks blocked readers, it waits
+    /// this long again before it reports the other transaction's lock.
     pub fn commit_lock_timeout(mut self, wait: Duration) -> Self {
         self.commit_lock_timeout = Some(wait);
         self

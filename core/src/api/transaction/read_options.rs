@@ -85,12 +85,12 @@ pub(super) const INEXACT_IN_SERIALIZABLE: &str = "a serializable transaction can
 /// ## Inexact reads
 ///
 /// A stale read, or one with [`Isolation::ReadCommitted`], may miss a commit that is not detected
-/// as a conflict. So after one, the commit of an optimistic transaction fails as invalid if it
-/// writes or locks a key. In a pipelined or serializable transaction the read itself fails. A
+/// as a conflict. So after such a read, the commit of an optimistic transaction fails as invalid if
+/// it writes or locks a key. In a pipelined or serializable transaction the read itself fails. A
 /// pessimistic transaction can commit, but only a locking read protects a value:
 /// [`for_update_ts`](crate::LockKeys::for_update_ts) refuses the timestamp of such a read, and the
-/// conflicts that fair locking reports do not include the missed commit. For SQL's `READ
-/// COMMITTED`, [move the read timestamp](Self::set_read_timestamp) instead.
+/// conflicts that fair locking reports do not include the missed commit. For SQL's
+/// `READ COMMITTED`, [move the read timestamp](Self::set_read_timestamp) instead.
 impl Transaction {
     read_options!(transaction set_reads, impl Into<Option<Duration>>);
 
@@ -165,7 +165,8 @@ impl Transaction {
     }
 
     /// Returns the reader for a read that begins now, and adds the read options to `call_options`.
-    /// Fails if the transaction is pipelined or serializable, and the read may miss a commit.
+    /// Fails if the transaction is pipelined or serializable, and the read may miss a commit. In
+    /// other transactions, such a read is recorded in `inexact_at`.
     pub(super) fn begin_read(
         &self,
         purpose: ReadPurpose,
@@ -176,7 +177,7 @@ impl Transaction {
             state.apply(call_options);
         }
         if may_miss_commits(&call_options.reads) {
-            // Its commit could fail after hours of work.
+            // A pipelined transaction fails now, or else its commit could fail after hours of work.
             if self.mode() == Mode::Pipelined {
                 return Err(writes_after_inexact_reads());
             } else if self.is_serializable() {

@@ -200,7 +200,7 @@ impl Transaction {
         let mut call_options = self.options();
         match self.begin_read(ReadPurpose::Plain, &mut call_options) {
             Ok(reads) if self.is_serializable() => self
-                .scan_of(reads, call_options, range, LockedRows::Wait)
+                .scan_with_reader(reads, call_options, range, LockedRows::Wait)
                 .recorded(),
             Err(_) if self.is_serializable() => {
                 let source = ScanSource::Refused(INEXACT_IN_SERIALIZABLE);
@@ -209,7 +209,7 @@ impl Transaction {
             // Otherwise only pipelined transactions refuse reads, and these can't scan at all.
             reads => {
                 let reads = reads.unwrap_or_else(|_| self.reader());
-                self.scan_of(reads, call_options, range, LockedRows::Wait)
+                self.scan_with_reader(reads, call_options, range, LockedRows::Wait)
             }
         }
     }
@@ -230,7 +230,7 @@ impl Transaction {
     }
 
     /// Creates a scan that merges the buffered writes into the rows of `reads`.
-    pub(super) fn scan_of(
+    pub(super) fn scan_with_reader(
         &self,
         reads: Arc<SnapshotReader>,
         call_options: Arc<CallOptions>,
@@ -258,7 +258,7 @@ impl Transaction {
 
     /// Returns the buffered writes to these keys.
     pub(super) fn buffered(&self, keys: &[Key]) -> Result<Vec<Overlay>> {
-        let buffer = self.lock();
+        let buffer = self.lock_buffer();
         keys.iter().map(|key| buffer.lookup(key)).collect()
     }
 }
@@ -278,7 +278,8 @@ impl TxnCall<'_> {
         let has_unknown = own.contains(&Overlay::Unknown);
         let reads = match reads {
             None if has_unknown => txn.begin_read(purpose, &mut self.options)?,
-            // Without a read of stored values, none can restrict the commit.
+            // No stored value is read, so this must not count as an inexact read, which would
+            // restrict the commit.
             given => given.unwrap_or_else(|| txn.reader()),
         };
 
@@ -299,9 +300,9 @@ impl TxnCall<'_> {
 
     /// Returns the transaction's own write to a key, buffered or flushed.
     pub(super) async fn own_write(&self, key: &Key) -> Result<Overlay> {
-        let buffered = self.txn.lock().lookup(key)?;
-        let is_known = buffered != Overlay::Unknown && !self.txn.has_ended();
-        if is_known || self.txn.mode() != Mode::Pipelined {
+        let buffered = self.txn.lock_buffer().lookup(key)?;
+        let is_buffered_and_open = buffered != Overlay::Unknown && !self.txn.has_ended();
+        if is_buffered_and_open || self.txn.mode() != Mode::Pipelined {
             return Ok(buffered);
         }
         let own = boxed(self.own_writes(std::slice::from_ref(key), FlushedRead::Once)).await?;

@@ -43,7 +43,7 @@ pub(crate) struct Reservation {
     expiry: Option<ReservationExpiry>,
     /// Whether the next lock call waits for other transactions.
     may_wait: bool,
-    /// The time at which a call with a timeout stops waiting for them.
+    /// The time at which a call with a timeout stops waiting for other transactions.
     end_of_wait: Option<Instant>,
     /// The values of keys at the snapshot, as far as the lock requests have returned them.
     values: LockResults,
@@ -231,7 +231,8 @@ impl Reservation {
             .items()
             .iter()
             .map(|item| Key::from(item.key.clone()));
-        let keys = Vec::from_iter(keys.filter(|key| self.holder.lock().flags(key).is_none()));
+        let keys =
+            Vec::from_iter(keys.filter(|key| self.holder.lock_buffer().flags(key).is_none()));
         if !keys.is_empty() {
             self.reach_snapshot(io).await?;
             // The request fails if one of these keys was written after the snapshot.
@@ -244,7 +245,7 @@ impl Reservation {
 
         let holder = &self.holder.inner;
         let locks = self.locks()?;
-        input.mutations = input.mutations.under_locks(&self.holder.lock())?;
+        input.mutations = input.mutations.under_locks(&self.holder.lock_buffer())?;
         input
             .mutations
             .set_primary(&locks.primary().ok_or_else(expired)?)?;
@@ -312,8 +313,8 @@ impl Reservation {
                 ended => return ended,
             };
 
-            // A younger optimistic commit may be waiting for the holder. That of another library
-            // does not give up, and TiKV does not detect the deadlock.
+            // A younger optimistic commit may be waiting for the holder. If that commit is from
+            // another client library, it does not give up, and TiKV does not detect the deadlock.
             let may_be_cycle = has_locks && lock.for_update_ts.is_none() && lock.held_by > start_ts;
             if is_last && Some(end) != conflicts_at {
                 return Err(Error::Locked(lock).after_waiting(io.now().since(began)));

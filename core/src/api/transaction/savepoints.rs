@@ -30,7 +30,7 @@ impl Transaction {
     pub fn savepoint(&self) -> Savepoint {
         Savepoint {
             start_ts: self.inner.start_ts,
-            checkpoint: self.lock().checkpoint(),
+            checkpoint: self.lock_buffer().checkpoint(),
         }
     }
 

@@ -10,7 +10,7 @@ use super::Transaction;
 use super::call::{TxnCall, txn_call};
 use super::candidates::Candidates;
 use super::read_options::ReadPurpose;
-use super::skip_locked::{SPARE_KEYS, Skipping};
+use super::skip_locked::{SPARE_KEYS, SkipLockedState};
 use crate::api::read::scan::{ScanPosition, ScanRecording};
 use crate::base::{Error, Key, KeyRange, KvPair, Result, boxed};
 use crate::plant;
@@ -70,6 +70,13 @@ pub struct ScanForUpdate {
     mark: Option<UndoMark>,
     /// Records only the interval in the read set, since its rows are locked.
     recording: Option<ScanRecording>,
+}
+
+/// The rows that one call of the scan returns.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RowsWanted {
+    Next,
+    All,
 }
 
 impl ScanForUpdate {
@@ -133,7 +140,7 @@ impl ScanForUpdate {
     ///
     /// As after an error. Rows may already be locked.
     pub async fn try_next(&mut self) -> Result<Option<KvPair>> {
-        Ok(self.take(false).await?.pop())
+        Ok(self.take(RowsWanted::Next).await?.pop())
     }
 
     /// Collects all remaining rows. This is one call: a timeout covers all rows. It locks up to 256
@@ -157,17 +164,17 @@ impl ScanForUpdate {
     ///
     /// Rows may stay locked until the transaction ends.
     pub async fn into_vec(mut self) -> Result<Vec<KvPair>> {
-        self.take(true).await
+        self.take(RowsWanted::All).await
     }
 
-    /// Takes the next row, or `all` rows, in one call.
-    fn take(&mut self, all: bool) -> BoxFuture<'_, Result<Vec<KvPair>>> {
+    /// Takes the next row, or all rows, in one call.
+    fn take(&mut self, rows_wanted: RowsWanted) -> BoxFuture<'_, Result<Vec<KvPair>>> {
         let txn = self.txn.clone();
         boxed(txn_call!(txn, "scan_for_update", |call| {
             let mut rows = Vec::new();
             let mut is_exhausted = false;
-            let mut skipping = Skipping::default();
-            while self.left > 0 && (all || rows.is_empty()) {
+            let mut skipping = SkipLockedState::default();
+            while self.left > 0 && (rows_wanted == RowsWanted::All || rows.is_empty()) {
                 txn.check_may_lock()?;
                 if self.restart_if_undone() {
                     is_exhausted = false;
@@ -183,7 +190,7 @@ impl ScanForUpdate {
                     // Concurrent calls may write the rows that are read, and undo those writes.
                     let mark = txn.buffer().undo_mark(&KeyRange::empty());
                     self.mark = Some(mark.with_later_writes());
-                    is_exhausted = !self.lock_more(call, &mut skipping, all).await?;
+                    is_exhausted = !self.lock_more(call, &mut skipping, rows_wanted).await?;
                 }
             }
             Ok(rows)
@@ -243,8 +250,8 @@ impl ScanForUpdate {
     async fn lock_more(
         &mut self,
         call: &mut TxnCall<'_>,
-        skipping: &mut Skipping,
-        all: bool,
+        skipping: &mut SkipLockedState,
+        rows_wanted: RowsWanted,
     ) -> Result<bool> {
         let locks = call.txn.inner.written.locks();
         if self.skip_locked && locks.is_none() {
@@ -254,7 +261,7 @@ impl ScanForUpdate {
             ));
         }
 
-        let wanted = self.left.min(rows_per_lock(all, self.skip_locked));
+        let wanted = self.left.min(rows_per_lock(rows_wanted, self.skip_locked));
         let skips = self.skip_locked && !call.options.fails_on_locks;
         let expected = if skips {
             wanted + SPARE_KEYS
@@ -277,8 +284,8 @@ impl ScanForUpdate {
 }
 
 /// The most rows that are locked at once.
-fn rows_per_lock(collects: bool, skip_locked: bool) -> usize {
-    if collects {
+fn rows_per_lock(rows_wanted: RowsWanted, skip_locked: bool) -> usize {
+    if rows_wanted == RowsWanted::All {
         COLLECTED_ROWS_PER_LOCK
     } else if skip_locked {
         // Other workers would skip a row that this caller never takes.

@@ -33,7 +33,7 @@ const LIST_WAIT_MIN: Duration = Duration::from_millis(10);
 
 /// The state of one call across its rounds. A row is skipped only if it was locked during the call.
 #[derive(Default)]
-pub(super) struct Skipping {
+pub(super) struct SkipLockedState {
     /// The keys of the last list of locks.
     held: BTreeSet<Key>,
     /// Whether a lock call of the last round was refused.
@@ -45,7 +45,7 @@ pub(super) struct Skipping {
 }
 
 /// The result of trying a row.
-enum Tried {
+enum RowOutcome {
     Locked(Bytes),
     /// Another transaction holds it.
     Refused,
@@ -55,7 +55,7 @@ enum Tried {
     Hidden,
 }
 
-impl Skipping {
+impl SkipLockedState {
     /// Tries the first candidates. Returns those that it has locked, `wanted` at most.
     pub(super) async fn round(
         &mut self,
@@ -83,15 +83,15 @@ impl Skipping {
         };
         candidates.keys.drain(..passed);
         if !keys.is_empty() {
-            self.is_contended = tried.iter().any(|it| matches!(it, Tried::Refused));
+            self.is_contended = tried.iter().any(|it| matches!(it, RowOutcome::Refused));
         }
 
         let mut rows = Vec::new();
         for (key, tried) in keys.into_iter().zip(tried) {
             match tried {
-                Tried::Locked(value) => rows.push(KvPair::new(key, value)),
-                Tried::Deleted => self.deleted += 1,
-                Tried::Refused | Tried::Hidden => {}
+                RowOutcome::Locked(value) => rows.push(KvPair::new(key, value)),
+                RowOutcome::Deleted => self.deleted += 1,
+                RowOutcome::Refused | RowOutcome::Hidden => {}
             }
         }
         if self.deleted >= DELETED_MAX {
@@ -109,7 +109,7 @@ impl Skipping {
         keys: &[Key],
         following: Vec<Key>,
         wanted: usize,
-    ) -> Result<Vec<Tried>> {
+    ) -> Result<Vec<RowOutcome>> {
         // Lists that find nothing get rarer: a store refuses them while it writes a commit.
         let is_due = self.rounds_without_held == 0 || self.rounds_without_held.is_power_of_two();
         self.rounds_without_held = self.rounds_without_held.saturating_add(1);
@@ -126,7 +126,9 @@ impl Skipping {
             Either::Right(((), trying)) => trying.await?,
             Either::Left((tried, listing)) => {
                 let tried = tried?;
-                let locked = tried.iter().filter(|it| matches!(it, Tried::Locked(_)));
+                let locked = tried
+                    .iter()
+                    .filter(|it| matches!(it, RowOutcome::Locked(_)));
                 if locked.count() < wanted {
                     // After another round trip, trying the next row would have been as fast.
                     let end = io.now() + io.now().since(began).max(LIST_WAIT_MIN);
@@ -166,12 +168,13 @@ async fn try_together(
     call: &TxnCall<'_>,
     locks: &TxnLocks,
     keys: &[Key],
-) -> Result<Option<Vec<Tried>>> {
-    let is_unwritten = |key: &Key| matches!(call.txn.lock().lookup(key), Ok(Overlay::Unknown));
+) -> Result<Option<Vec<RowOutcome>>> {
+    let is_unwritten =
+        |key: &Key| matches!(call.txn.lock_buffer().lookup(key), Ok(Overlay::Unknown));
     if keys.len() < 2 || !keys.iter().all(is_unwritten) {
         return try_each(call, keys).await.map(Some);
     }
-    let tried = |value: Option<Bytes>| value.map_or(Tried::Deleted, Tried::Locked);
+    let tried = |value: Option<Bytes>| value.map_or(RowOutcome::Deleted, RowOutcome::Locked);
     match call.lock_and_read(keys, without_waiting(true)).await {
         Err(Error::Locked(_) | Error::WriteConflict(_)) => Ok(None),
         // An earlier call has failed to lock the primary.
@@ -180,15 +183,15 @@ async fn try_together(
     }
 }
 
-async fn try_each(call: &TxnCall<'_>, keys: &[Key]) -> Result<Vec<Tried>> {
+async fn try_each(call: &TxnCall<'_>, keys: &[Key]) -> Result<Vec<RowOutcome>> {
     let tried = join_all(keys.iter().map(|key| try_one(call, key))).await;
     tried.into_iter().collect()
 }
 
-async fn try_one(call: &TxnCall<'_>, key: &Key) -> Result<Tried> {
-    let own = call.txn.lock().lookup(key)?;
+async fn try_one(call: &TxnCall<'_>, key: &Key) -> Result<RowOutcome> {
+    let own = call.txn.lock_buffer().lookup(key)?;
     if own == Overlay::Deleted {
-        return Ok(Tried::Hidden);
+        return Ok(RowOutcome::Hidden);
     }
     // An own write needs its lock, whether the key has a stored value or not.
     let options = without_waiting(own == Overlay::Unknown);
@@ -197,11 +200,16 @@ async fn try_one(call: &TxnCall<'_>, key: &Key) -> Result<Tried> {
     loop {
         let lock = match call.lock_and_read(std::slice::from_ref(key), options).await {
             Err(Error::Locked(lock)) => lock,
-            value => return Ok(value?.pop().flatten().map_or(Tried::Deleted, Tried::Locked)),
+            value => {
+                return Ok(value?
+                    .pop()
+                    .flatten()
+                    .map_or(RowOutcome::Deleted, RowOutcome::Locked));
+            }
         };
         let waits = lock.is_async_commit && services.awaits(call.io, lock.min_commit_ts);
         if !waits || !call.options.retries {
-            return Ok(Tried::Refused);
+            return Ok(RowOutcome::Refused);
         }
         step.back_off_at_most(
             Some(FRESH_COMMIT_BACKOFF),

@@ -59,7 +59,7 @@ impl Transaction {
     /// The returned guard blocks all other calls of this transaction; do not hold it across an
     /// `await`.
     pub fn buffer(&self) -> impl DerefMut<Target = MemBuffer> + '_ {
-        let mut buffer = self.lock();
+        let mut buffer = self.lock_buffer();
         if self.has_ended() {
             buffer.close();
         }
@@ -69,7 +69,7 @@ impl Transaction {
     fn totals(&self) -> WriteTotals {
         match self.inner.written.pipeline() {
             Some(pipeline) => pipeline.totals(),
-            None => WriteTotals::default().plus(&self.lock()),
+            None => WriteTotals::default().plus(&self.lock_buffer()),
         }
     }
 }

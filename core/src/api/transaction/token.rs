@@ -11,7 +11,7 @@ impl Transaction {
     /// commit, or `None` if there is nothing to commit. Sends no request.
     ///
     /// A crash or a dropped [`commit`](Self::commit) returns no error that could carry a token. To
-    /// learn the outcome even then, store this one before the commit.
+    /// learn the outcome even then, store this token before the commit.
     ///
     /// Call it after the last write: from now on, writes, lock calls and
     /// [`rollback_to`](Self::rollback_to) fail as [invalid](Error::InvalidArgument). Plain reads,
@@ -43,7 +43,7 @@ impl Transaction {
     /// - an error that the commit would return before its first request.
     pub fn commit_token(&self) -> Result<Option<CommitToken>> {
         let filter = self.inner.options.lock().hooks.mutation_filter.clone();
-        let mut buffer = self.lock();
+        let mut buffer = self.lock_buffer();
         // Checked under the lock: a commit that has begun in the meantime would miss the token.
         self.check_open()?;
         if self.managed || self.mode() == Mode::Pipelined {

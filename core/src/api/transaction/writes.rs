@@ -11,6 +11,21 @@ use crate::commit::pipelined::Pipeline;
 use crate::txn::buffer::merge::Overlay;
 use crate::txn::buffer::{FlagOp, KeyWrite, MemBuffer, collect_batch};
 
+/// The condition that a write puts on its keys.
+#[derive(Clone, Copy)]
+pub(in crate::api) enum WriteIntent {
+    /// Puts or deletes keys, whether or not they exist.
+    Overwrite,
+    /// Puts one key, which must not exist.
+    Insert,
+}
+
+impl WriteIntent {
+    fn is_insert(self) -> bool {
+        matches!(self, WriteIntent::Insert)
+    }
+}
+
 /// # Writes
 impl Transaction {
     /// Writes a value. A pessimistic transaction locks the key first, which costs no request if it
@@ -21,17 +36,19 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// The value is too large; the transaction is too large, or has ended. If it is pessimistic, as
-    /// [`LockKeys`](crate::LockKeys): nothing is written then. If it is pipelined, the call may
-    /// wait for a flush, and returns the error of an earlier one, as [`flush`](Self::flush); an
-    /// empty value is [`Error::EmptyValue`].
+    /// The value is too large; the transaction is too large, or has ended. If the transaction is
+    /// pessimistic, the call can fail as [`LockKeys`](crate::LockKeys) does, and then writes
+    /// nothing. If the transaction is pipelined, the call may wait for a flush, and returns the
+    /// error of an earlier flush, as [`flush`](Self::flush); an empty value is
+    /// [`Error::EmptyValue`].
     ///
     /// # Dropping the future
     ///
     /// The key may be locked until the transaction ends.
     #[doc(alias = "Set")]
     pub async fn put(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<()> {
-        self.write(&[(key.into(), Some(value.into()))], false).await
+        self.write(&[(key.into(), Some(value.into()))], WriteIntent::Overwrite)
+            .await
     }
 
     /// Writes a value for a key that must not exist yet.
@@ -46,7 +63,8 @@ impl Transaction {
     ///
     /// As [`put`](Self::put).
     pub async fn insert(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<()> {
-        self.write(&[(key.into(), Some(value.into()))], true).await
+        self.write(&[(key.into(), Some(value.into()))], WriteIntent::Insert)
+            .await
     }
 
     /// Deletes a key, whether or not it exists. A pessimistic transaction locks it first
@@ -61,17 +79,19 @@ impl Transaction {
     ///
     /// As [`put`](Self::put).
     pub async fn delete(&self, key: impl Into<Key>) -> Result<()> {
-        self.write(&[(key.into(), None)], false).await
+        self.write(&[(key.into(), None)], WriteIntent::Overwrite)
+            .await
     }
 
     /// Writes many values. A pessimistic transaction first locks all keys, in a request per region.
-    /// Those run concurrently, so two transactions with the same keys can deadlock.
+    /// The requests run concurrently, so two transactions with the same keys can deadlock.
     ///
     /// # Errors
     ///
     /// As [`put`](Self::put). After an error none of the values is written, unless the error comes
     /// from a [`memory_hook`](super::TransactionOptions::memory_hook). A batch far above
-    /// `txn.max_bytes` is not read to its end, and the error has the size up to there.
+    /// `txn.max_bytes` is not read to its end, and the error has the size of the part that was
+    /// read.
     ///
     /// # Dropping the future
     ///
@@ -82,7 +102,7 @@ impl Transaction {
     ) -> Result<()> {
         let write = |(key, value): (K, V)| (key.into(), Some(value.into()));
         let writes = self.collect_batch(pairs.into_iter().map(write))?;
-        self.write(&writes, false).await
+        self.write(&writes, WriteIntent::Overwrite).await
     }
 
     /// Deletes many keys. A pessimistic transaction first locks all keys, in a request per region.
@@ -100,17 +120,21 @@ impl Transaction {
         keys: impl IntoIterator<Item = K>,
     ) -> Result<()> {
         let writes = self.collect_batch(keys.into_iter().map(|key| (key.into(), None)))?;
-        self.write(&writes, false).await
+        self.write(&writes, WriteIntent::Overwrite).await
     }
 }
 
 impl Transaction {
-    /// Buffers writes. With `is_insert`, there is one, whose key must not exist.
-    pub(in crate::api) async fn write(&self, writes: &[KeyWrite], is_insert: bool) -> Result<()> {
+    /// Buffers writes. An insertion must have exactly one write.
+    pub(in crate::api) async fn write(
+        &self,
+        writes: &[KeyWrite],
+        intent: WriteIntent,
+    ) -> Result<()> {
         if self.mode() != Mode::Optimistic {
-            return self.send_write(writes, is_insert).await;
+            return self.send_write(writes, intent).await;
         }
-        let below = is_insert.then_some(Overlay::Unknown);
+        let below = intent.is_insert().then_some(Overlay::Unknown);
         let stored = store(&mut self.buffer(), writes, below);
         let result = stored.and_then(|()| self.check_memory());
         self.errors().note(&result, false);
@@ -129,7 +153,11 @@ impl Transaction {
         })
     }
 
-    fn send_write<'a>(&'a self, writes: &'a [KeyWrite], insert: bool) -> BoxFuture<'a, Result<()>> {
+    fn send_write<'a>(
+        &'a self,
+        writes: &'a [KeyWrite],
+        intent: WriteIntent,
+    ) -> BoxFuture<'a, Result<()>> {
         let pipeline = self.inner.written.pipeline();
         let label = match pipeline {
             Some(_) => "pipelined_write",
@@ -138,8 +166,8 @@ impl Transaction {
         boxed(txn_call!(self, label, |call| {
             self.check_open()?;
             match pipeline {
-                Some(pipeline) => call.write_pipelined(pipeline, writes, insert).await?,
-                None => boxed(call.lock_and_write(writes, insert)).await?,
+                Some(pipeline) => call.write_pipelined(pipeline, writes, intent).await?,
+                None => boxed(call.lock_and_write(writes, intent)).await?,
             }
             self.check_memory()
         }))
@@ -152,18 +180,18 @@ impl Transaction {
         };
         let memory = match self.inner.written.pipeline() {
             Some(pipeline) => pipeline.memory(),
-            None => self.lock().memory(),
+            None => self.lock_buffer().memory(),
         };
         hook(memory)
     }
 }
 
 impl TxnCall<'_> {
-    async fn lock_and_write(&self, writes: &[KeyWrite], is_insert: bool) -> Result<()> {
+    async fn lock_and_write(&self, writes: &[KeyWrite], intent: WriteIntent) -> Result<()> {
         let must_not_exist = {
             let buffer = self.txn.buffer();
             buffer.check_writes(writes)?;
-            is_insert && is_unwritten(&buffer, writes, Overlay::Unknown)?
+            intent.is_insert() && is_unwritten(&buffer, writes, Overlay::Unknown)?
         };
 
         let keys: Vec<Key> = writes.iter().map(|(key, _)| key.clone()).collect();
@@ -172,7 +200,7 @@ impl TxnCall<'_> {
         self.lock(&keys, options).await?;
 
         // The lock has shown that the key has no stored value, or the transaction has deleted it.
-        let below = is_insert.then_some(Overlay::Deleted);
+        let below = intent.is_insert().then_some(Overlay::Deleted);
         store(&mut self.txn.buffer(), writes, below)
     }
 
@@ -180,21 +208,23 @@ impl TxnCall<'_> {
         &self,
         pipeline: &Arc<Pipeline>,
         writes: &[KeyWrite],
-        is_insert: bool,
+        intent: WriteIntent,
     ) -> Result<()> {
         pipeline.flush_if_needed(self.io, &self.options).await?;
         loop {
             let generation = pipeline.generation();
             let flushed = match writes {
                 // TiKV detects a flushed value itself, but ignores a flushed deletion.
-                [(key, _)] if is_insert && pipeline.has_deletions() => self.own_write(key).await?,
+                [(key, _)] if intent.is_insert() && pipeline.has_deletions() => {
+                    self.own_write(key).await?
+                }
                 _ => Overlay::Unknown,
             };
             let mut buffer = self.txn.buffer();
             // After a flush, an insertion looks again: a concurrent write of its key may have left
             // the buffer.
-            if !is_insert || pipeline.generation() == generation {
-                return store(&mut buffer, writes, is_insert.then_some(flushed));
+            if !intent.is_insert() || pipeline.generation() == generation {
+                return store(&mut buffer, writes, intent.is_insert().then_some(flushed));
             }
         }
     }
@@ -219,8 +249,9 @@ pub(super) fn store(
     }
 }
 
-/// Whether a stored value would refuse an insertion. It doesn't if the transaction has deleted it.
-/// Fails if the transaction has written a value.
+/// Whether the transaction has not written the inserted key, so that TiKV must check for a stored
+/// value. Returns `false` if the transaction has deleted the key, and fails if it has written a
+/// value.
 fn is_unwritten(buffer: &MemBuffer, insertion: &[KeyWrite], below: Overlay) -> Result<bool> {
     let (key, _) = &insertion[0];
     match buffer.lookup(key)?.or(below) {

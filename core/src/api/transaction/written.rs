@@ -62,7 +62,7 @@ impl WrittenState {
                     generation: AtomicU64::new(0),
                     has_deletions: AtomicBool::new(false),
                     progress: Mutex::default(),
-                    key_queues: Arc::default(),
+                    flush_lock: Default::default(),
                     flushes: Default::default(),
                     abandoned: Abandoned::default(),
                     is_committing,

@@ -32,6 +32,15 @@ pub(super) struct Fetcher {
     pub(super) unreturned_error: Option<Box<Error>>,
 }
 
+/// The point at which a page is requested.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum FetchTiming {
+    /// A call is waiting for the rows.
+    OnDemand,
+    /// No call needs the rows yet.
+    Prefetch,
+}
+
 /// A page request in flight.
 pub(super) struct Fetch {
     /// Whether it was begun before its rows were needed.
@@ -68,8 +77,9 @@ impl Fetcher {
         cursor: &ScanCursor,
         requests: Requests,
         deadline: Option<Instant>,
-        is_prefetch: bool,
+        timing: FetchTiming,
     ) {
+        let is_prefetch = timing == FetchTiming::Prefetch;
         let part = self.take_part_at(cursor);
         let driver = self.driver.clone();
         let call_options = self.call_options.clone();
@@ -140,8 +150,8 @@ impl Fetcher {
         };
         let Poll::Ready(fetched) = fetch.result.get_mut().as_mut().poll(cx) else {
             if is_new && fetch.is_prefetch {
-                // Without a task it would keep its `max_in_flight` slot, and count the caller's
-                // time as the store's.
+                // Without a task, the unpolled request would keep its `max_in_flight` slot, and
+                // count the caller's time as the store's.
                 let task =
                     Runtime::new(self.driver.clone()).spawn_scoped(fetch.result.into_inner());
                 fetch.result = Mutex::new(boxed(task));

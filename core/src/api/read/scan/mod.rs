@@ -29,7 +29,7 @@ use std::task::{Context, Poll, ready};
 use futures_core::Stream;
 use futures_util::FutureExt;
 
-use self::fetcher::Fetcher;
+use self::fetcher::{FetchTiming, Fetcher};
 pub(crate) use self::own_writes::TxnSource;
 use self::plan::ScanPlan;
 pub(crate) use self::position::ScanPosition;
@@ -48,13 +48,13 @@ use crate::txn::buffer::UndoMark;
 /// A [`Stream`] of rows; alternatively, call [`try_next`](Scan::try_next),
 /// [`next_page`](Scan::next_page) or [`into_vec`](Scan::into_vec). Set options before reading the
 /// first row. The stream ends after an error that is not [temporary](crate::Error::is_temporary).
-/// After a temporary one it continues, so that a loop which skips the error misses no row. So
-/// `collect` does not end during an outage: use `try_collect` or `into_vec`.
+/// After a temporary error the stream continues, so that a loop which skips the error misses no
+/// row. So `collect` does not end during an outage: use `try_collect` or `into_vec`.
 ///
 /// The stream cannot tell when its consumer stops waiting, so the timeout of its next row runs from
-/// the first poll. It starts again only if the stream is next polled more than 100 ms after the
-/// deadline. After empty regions, the row may come from a response of up to 100 ms before the last
-/// poll. With `select!`, prefer `try_next`.
+/// the first poll. The timeout restarts only if the stream is next polled more than 100 ms after
+/// the deadline. After empty regions, the row may come from a response of up to 100 ms before the
+/// last poll. With `select!`, prefer `try_next`.
 ///
 /// ```
 /// # async fn example(snapshot: tikv_core::Snapshot) -> tikv_core::Result<()> {
@@ -83,7 +83,7 @@ pub struct Scan {
     timer: ScanTimer,
     rows: ScanRows,
     fetcher: Fetcher,
-    /// The number of regions that it may read at once, if it shares a limit with other scans.
+    /// The number of regions that the scan may read at once, if it shares a limit with other scans.
     share: Option<Arc<AtomicU32>>,
     /// Whether the stream has returned an error that would only be repeated.
     has_failed: bool,
@@ -136,7 +136,7 @@ impl Scan {
         scan.limit(usize::MAX)
     }
 
-    /// Adds the rows that it returns to the read set of its transaction, if that is serializable.
+    /// Adds the returned rows to the transaction's read set, if the transaction is serializable.
     pub(crate) fn recorded(mut self) -> Self {
         if let Some(txn) = self.fetcher.source.txn()
             && let Some(read_set) = &txn.read_set
@@ -220,14 +220,14 @@ impl Scan {
     /// Reads up to `pages` pages ahead in the background, while the caller processes rows. By
     /// default a page is fetched when the last row of the previous page has been taken.
     ///
-    /// Any value but 0 also reads up to 16 small regions at once; with a [`limit`](Self::limit) of
-    /// 256 or less, only after the first eight. That is the default in
-    /// [`into_vec`](Self::into_vec), [`count`](Self::count) and scans of a fixed snapshot, unless
-    /// [`page_size`](Self::page_size) or `stores.max_in_flight` is set. In other scans (raw,
-    /// read-committed, or at `Timestamp::MAX`), rows that are read ahead miss later writes. After
-    /// empty regions any scan reads ahead, unless `pages` is 0, or unset while `max_in_flight` is
-    /// set. An error in a region that the scan does not reach is not reported. These numbers may
-    /// change.
+    /// If `pages` is not 0, the scan also reads up to 16 small regions at once. With a
+    /// [`limit`](Self::limit) of 256 or less, it does so only after the first eight regions.
+    /// Reading several regions at once is the default in [`into_vec`](Self::into_vec),
+    /// [`count`](Self::count) and scans of a fixed snapshot, unless [`page_size`](Self::page_size)
+    /// or `stores.max_in_flight` is set. In other scans (raw, read-committed, or at
+    /// `Timestamp::MAX`), rows that are read ahead miss later writes. After empty regions any scan
+    /// reads ahead, unless `pages` is 0, or unset while `max_in_flight` is set. An error in a
+    /// region that the scan does not reach is not reported. These numbers may change.
     ///
     /// Pages are requested one at a time, when rows are taken, so [`next_page`](Self::next_page) is
     /// at most one page ahead. A page whose prefetch fails is fetched again when its rows are
@@ -240,8 +240,8 @@ impl Scan {
     }
 
     /// Returns approximately every `step`-th row, for statistics. TiKV restarts the count for each
-    /// page, and returns locked rows regardless of the step. Other scans than those of snapshots
-    /// fail as invalid (client-go: `SetSampleStep`).
+    /// page, and returns locked rows regardless of the step. If the scan is not from a snapshot, it
+    /// fails as invalid (client-go: `SetSampleStep`).
     pub fn sample(mut self, step: u32) -> Self {
         self.cursor.sample_step = step;
         self
@@ -416,7 +416,7 @@ impl Scan {
                 self.fetcher.parts.clear();
             }
             self.pending = self.fetcher.call_options.enter();
-            ready!(self.poll_fetch(cx, false))?;
+            ready!(self.poll_fetch(cx, FetchTiming::OnDemand))?;
         }
         if !self.plan.is_one_call {
             self.timer.on_result();
@@ -434,7 +434,7 @@ impl Scan {
         let wants_more = self.plan.wants_prefetch(self.rows.buffered, self.rows.left);
         if wants_more && !self.cursor.done && self.fetcher.unreturned_error.is_none() {
             // A prefetch returns no error, so the rows just taken are not lost.
-            let _ = self.poll_fetch(cx, true);
+            let _ = self.poll_fetch(cx, FetchTiming::Prefetch);
         }
         Poll::Ready(Ok(taken))
     }
@@ -489,7 +489,7 @@ impl Scan {
 
     /// Moves the scan past keys whose rows depend on the writes of `mark`.
     fn advance(&mut self, to: ScanCursor, mark: Option<UndoMark>) {
-        // An undo that came first is still to be handled.
+        // If an earlier undo still needs a rewind, its mark must not be replaced.
         if let Some(mark) = mark
             && self.undone_range().is_none()
         {
@@ -499,7 +499,7 @@ impl Scan {
     }
 
     /// Fetches a page, or passes keys that need no request.
-    fn poll_fetch(&mut self, cx: &mut Context<'_>, is_prefetch: bool) -> Poll<Result<()>> {
+    fn poll_fetch(&mut self, cx: &mut Context<'_>, timing: FetchTiming) -> Poll<Result<()>> {
         let missing = self.rows.missing();
         let is_new = self.fetcher.fetch.is_none();
         if is_new {
@@ -508,7 +508,7 @@ impl Scan {
                 self.advance(after, Some(mark));
                 return Poll::Ready(Ok(()));
             }
-            self.start_fetch(missing, is_prefetch);
+            self.start_fetch(missing, timing);
         }
 
         let fetcher = &mut self.fetcher;
@@ -537,7 +537,7 @@ impl Scan {
     }
 
     /// Creates the request for the next page, and starts those for the regions ahead.
-    fn start_fetch(&mut self, missing: usize, is_prefetch: bool) {
+    fn start_fetch(&mut self, missing: usize, timing: FetchTiming) {
         let fetcher = &mut self.fetcher;
         let now = fetcher.driver.now();
         let deadline = self.timer.on_request(&fetcher.call_options, now);
@@ -555,7 +555,7 @@ impl Scan {
             None => {}
         }
         fetcher.look_ahead(&self.cursor, requests, parts_deadline);
-        fetcher.start(&self.cursor, requests, deadline, is_prefetch);
+        fetcher.start(&self.cursor, requests, deadline, timing);
     }
 }
 

@@ -63,6 +63,9 @@ impl TxnSource {
 
     /// Merges the writes into the stored rows from `before` on. Returns the keys of the rows that
     /// lack their values.
+    ///
+    /// Also updates the read set of a serializable transaction, and records in the buffer which
+    /// range has no visible rows, so that later scans can skip it.
     pub(super) fn merge(
         &self,
         before: &ScanCursor,
@@ -133,7 +136,7 @@ impl TxnSource {
 
         let mut part = fetched.cursor.cached_part(reads.cluster(), now);
         for _ in 0..SAMPLES_MAX {
-            let mark = any_write(&self.buffer.lock());
+            let mark = mark_all_writes(&self.buffer.lock());
             let deleted = part.and_then(|it| locked_deletions(&self.buffer.lock(), it, reverse));
             let LockedDeletions { first, last, count } = match deleted {
                 Some(deleted) if are_rows_certain => deleted,
@@ -183,12 +186,12 @@ impl TxnSource {
         after.advance(&part, None, false);
         // No region has ended.
         after.listing = cursor.listing;
-        Some((after, any_write(&buffer)))
+        Some((after, mark_all_writes(&buffer)))
     }
 }
 
-/// A mark that each undo affects. An exact one would visit all the deletions.
-fn any_write(buffer: &MemBuffer) -> UndoMark {
+/// A mark that any undo invalidates. Computing an exact mark would visit all the deletions.
+fn mark_all_writes(buffer: &MemBuffer) -> UndoMark {
     buffer.undo_mark(&KeyRange::empty()).with_later_writes()
 }
 

@@ -17,7 +17,7 @@ pub(super) const DEFAULT_ROWS: u32 = 256;
 const PROBE_ROWS: u32 = 32;
 /// The expected size of a page that is sized by bytes.
 const PAGE_BYTES: usize = 4 << 20;
-/// Each row that was read predicts the size of this many.
+/// The number of further rows whose size is predicted from each row that was read.
 const PREDICTED_PER_ROW: usize = 16;
 /// A page exceeds all rows before it by at most this many, since large rows may follow small ones.
 const GROWTH_ROWS_MAX: usize = 480;
@@ -25,7 +25,7 @@ const GROWTH_ROWS_MAX: usize = 480;
 const SKIPPED_PER_ROW: usize = 128;
 /// Among deleted rows, a scan requests values for up to this many times its small limit.
 const VALUES_PER_LIMIT: usize = 4;
-/// It may request this many values however small its limit is.
+/// Among deleted rows, a scan may request this many values however small its limit is.
 const VALUES_MIN: usize = 256;
 /// TiKV allocates memory for the whole row limit of a request.
 const PAGE_ROWS_MAX: u32 = 65_536;

@@ -5,8 +5,9 @@
 //! rows of recent regions, and all together for about one page.
 //!
 //! Regions with rows are read one at a time in the first eight regions of a scan with a small
-//! limit. Unless `prefetch` is set, so are those of a scan with a fixed page size, and of one that
-//! is neither repeatable nor one call. After two empty regions, these scans read ahead too.
+//! limit. Unless `prefetch` is set, they are also read one at a time if the page size is fixed, or
+//! if the scan is neither repeatable nor one call. After two empty regions, these scans read ahead
+//! too.
 
 use super::page_size::{DEFAULT_ROWS, PageSize, saturate};
 use crate::base::ProtocolConfig;
@@ -89,13 +90,14 @@ pub(super) struct Requests {
     pub(super) wanted: usize,
     /// The row limit of the request at the scan's position.
     pub(super) limit: u32,
-    /// Whether it reads keys, and a second request the values of those that are not deleted.
+    /// Whether the request reads only keys, and a second request the values of those that are not
+    /// deleted.
     pub(super) keys_first: bool,
     /// Whether to try first to step over the transaction's deletions.
     pub(super) skips_deletions: bool,
     /// The number of regions from the position on that are read at once; zero to start none.
     pub(super) parts: u32,
-    /// The row limit of each.
+    /// The row limit of each part.
     pub(super) part_rows: u32,
     /// The rows that all parts together may request.
     pub(super) budget: u32,
@@ -108,7 +110,7 @@ pub(super) struct PageFacts {
     pub(super) requested: u32,
     /// The number of rows from TiKV.
     pub(super) stored: usize,
-    /// Their size.
+    /// The size of the rows from TiKV.
     pub(super) bytes: usize,
     /// The number of rows after the transaction's writes were merged in.
     pub(super) visible: usize,
@@ -175,7 +177,7 @@ impl ScanPlan {
             // Any scan passes empty regions together, since its call has nothing to return yet.
             _ if is_empty && size.is_fixed() => rows.max(PARTS_MAX),
             _ if is_empty => rows,
-            // Its last rows may be in the next region, so further requests would be wasted.
+            // The scan's last rows may be in the next region, so further requests would be wasted.
             _ if size.has_small_limit() && self.regions.passed < SPARSE_REGIONS => 0,
             // Parts would return deleted rows that the scan can step over.
             _ if self.last.has_skipped == Some(true) => 0,

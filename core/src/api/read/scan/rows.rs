@@ -81,8 +81,8 @@ impl ScanRows {
         }
     }
 
-    /// Records that the keys from `cursor` on depend on writes of the transaction. No earlier ones
-    /// may have been undone.
+    /// Records that the keys from `cursor` on depend on writes of the transaction. The caller must
+    /// have checked that no write of an earlier mark was undone.
     pub(super) fn depend_on(&mut self, mark: UndoMark, cursor: &ScanCursor) {
         match &mut self.rewind {
             Some(rewind) => rewind.mark = rewind.mark.and(mark),

@@ -6,7 +6,8 @@ use crate::base::Instant;
 use crate::call::CallOptions;
 use crate::telemetry::event::SLOW_CALL;
 
-/// A stream that is polled this long after its deadline or a response was not being awaited.
+/// If a stream is polled this long after its deadline or after a response, its consumer is assumed
+/// to have stopped waiting in between.
 pub(super) const UNPOLLED: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
@@ -26,8 +27,9 @@ pub(super) struct ScanTimer {
 }
 
 impl ScanTimer {
-    /// Starts a new timeout. Returns whether the request of a dropped call is retried if its
-    /// deadline passes: not once dropped calls have together waited for a whole timeout.
+    /// Starts a new timeout. Returns `None` unless the last call was dropped while it waited.
+    /// Otherwise returns whether that call's request is retried if its deadline passes. The retries
+    /// stop once dropped calls have together waited for a whole timeout.
     pub(super) fn on_call(&mut self, timeout: Option<Duration>) -> Option<bool> {
         if self.began.take().is_none() {
             self.dropped_wait = Duration::ZERO;
@@ -47,7 +49,8 @@ impl ScanTimer {
         self.began = None;
     }
 
-    /// Returns whether dropped calls have together waited as long as a slow one.
+    /// Adds the wait of a dropped call to the total. Returns whether the call was waiting, and the
+    /// total has reached [`SLOW_CALL`].
     pub(super) fn on_drop(&mut self, now: impl FnOnce() -> Instant) -> bool {
         let waited = self.began.map(|began| now().since(began));
         self.dropped_wait += waited.unwrap_or_default();
@@ -55,7 +58,7 @@ impl ScanTimer {
     }
 
     /// Whether a poll of the stream counts as a new call. A stream cannot see that its consumer has
-    /// stopped waiting. Once per row, so that the wait has a bound.
+    /// stopped waiting. This returns `true` at most once per row, so that the wait has a bound.
     pub(super) fn on_poll(&mut self, now: impl FnOnce() -> Instant) -> bool {
         let deadline = self.began.and(self.requested_until);
         let is_new = !self.is_resumed && deadline.is_some_and(|at| now().since(at) > UNPOLLED);

@@ -100,8 +100,8 @@ impl TxnAttempts<'_> {
 
     /// Waits for the turn in a lane that the call has joined, or until it becomes old or late.
     async fn wait(&mut self, lane: Lane) -> Result<Position> {
-        if matches!(lane, Lane::LockRequest(_)) && self.arrival.is_none() {
-            self.arrival = Some(self.client.current_timestamp().await?);
+        if matches!(lane, Lane::LockRequest(_)) && self.arrival_ts.is_none() {
+            self.arrival_ts = Some(self.client.current_timestamp().await?);
         }
         let end = self.schedule().next_change(self.io.now());
         self.turns.wait(lane, end, self.lock_timeout()).await
@@ -163,7 +163,7 @@ impl TxnAttempts<'_> {
         let max_age = self.client.handle.call_options.config.txn.max_age;
         let is_usable = self.machine.may_lock_as_of_arrival(max_age, self.io.now());
         if is_usable && self.turns.has_priority() {
-            return self.arrival.take();
+            return self.arrival_ts.take();
         }
         None
     }

@@ -32,7 +32,7 @@ impl<'a> CallTurns<'a> {
 
     /// Takes a new position in a lane. Returns whether the call has the turn.
     pub(super) fn enter(&mut self, lane: Lane, keys: TurnKeys, retries: &Retries) -> bool {
-        // It must not wait for its own turn.
+        // The call leaves its old position first, so that it does not queue behind itself.
         *self.turn_in(lane) = None;
         let now = self.io.now();
         let claim = claim(lane, keys, retries, now);
@@ -47,7 +47,8 @@ impl<'a> CallTurns<'a> {
         let rank = machine.retries().schedule().rank(self.io.now());
         match lane {
             Lane::LockRequest(_) => {
-                // A turn that it has is of use for the attempt with locks.
+                // If the call has the exclusive turn on these keys, it keeps that turn for the
+                // attempt with locks.
                 let is_useful = |turn: &KeyTurn<'_>| {
                     turn.covers(Lane::Exclusive, &keys) && turn.position() == Position::InTurn
                 };
@@ -153,7 +154,8 @@ impl<'a> CallTurns<'a> {
         self.lock_turn = None;
     }
 
-    /// Leaves the cause of this call's timeout to the others, or returns theirs if it has none.
+    /// Shares the cause of this call's timeout with the other calls in its queues. If `own` is
+    /// `None`, returns a cause that another call has shared.
     pub(super) fn share_cause(&self, own: Option<Error>) -> Option<Error> {
         let turns = self.attempt_turn.iter().chain(&self.lock_turn);
         turns.fold(own, |cause, turn| turn.share_cause(cause))

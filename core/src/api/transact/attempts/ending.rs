@@ -110,7 +110,7 @@ impl TxnAttempts<'_> {
                 drop(buffer);
                 key.is_none_or(|key| self.enter(lane, [key].into()))
             }
-            // None of its keys has a queue, so it need not copy them.
+            // No key has a queue, so the attempt's keys need not be copied.
             TurnClaim::BusyKeys if self.client.shared.key_turns.is_idle() => true,
             TurnClaim::BusyKeys => {
                 let needed = self.busy_claim(txn.touched_keys());
@@ -128,7 +128,7 @@ impl TxnAttempts<'_> {
             return AttemptEvent::TurnTaken { busy };
         }
 
-        self.arrival = Some(txn.for_update_timestamp());
+        self.arrival_ts = Some(txn.for_update_timestamp());
         let loss = self.lose_at(txn, AttemptLoss::new(LossReason::Yielded), range_key);
         AttemptEvent::Yielded { busy, loss }
     }

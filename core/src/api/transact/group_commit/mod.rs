@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 pub(super) use self::member::GroupedCall;
+use crate::api::transaction::WriteIntent;
 use crate::api::transaction_client::TransactionClient;
 use crate::base::{Committed, Result, Timestamp, Why, boxed};
 use crate::call::{Call, counted};
@@ -59,7 +60,7 @@ impl TransactionClient {
         let (key, value) = write;
         let writes = slice::from_ref(write);
         let Some(mut call) = GroupedCall::begin(self, key, value.as_ref()) else {
-            return self.write_blindly(label, writes, false);
+            return self.write_blindly(label, writes, WriteIntent::Overwrite);
         };
         boxed(counted!(self.handle.driver, label, |io| {
             if call.has_queue()
@@ -68,7 +69,7 @@ impl TransactionClient {
             {
                 return ended;
             }
-            let committed = boxed(self.retry_writes(io, writes, false)).await?;
+            let committed = boxed(self.retry_writes(io, writes, WriteIntent::Overwrite)).await?;
             call.count_alone(committed);
             Ok(committed)
         }))

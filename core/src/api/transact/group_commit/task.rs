@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, select};
 
 use crate::api::transact::attempts::AttemptMembers;
-use crate::api::transaction::{Transaction, TransactionOptions};
+use crate::api::transaction::{Transaction, TransactionOptions, WriteIntent};
 use crate::api::transaction_client::TransactionClient;
 use crate::base::{Committed, Error, Instant, Key, Mutex, Result, Why, boxed};
 use crate::driver::io::spawn;
@@ -150,7 +150,7 @@ impl GroupTask {
         let writes = writes.ok_or(Error::TransactionEnded)?;
         let deadline = self.schedule().and_then(|schedule| schedule.deadline);
         txn.share_commit(commit, deadline);
-        txn.write(&writes, false).await
+        txn.write(&writes, WriteIntent::Overwrite).await
     }
 
     async fn run_closures(&self, io: &Io<'_>, txn: &Transaction, keys: Vec<Key>) -> Result<()> {
@@ -174,9 +174,9 @@ impl GroupTask {
 
 impl AttemptMembers for GroupTask {
     /// A group that updates one key admits the calls that arrive during its first request for a
-    /// timestamp, and then needs a newer one. It begins when the last group on its key ends, just
-    /// before the callers of that one call again. Without this step, each group would have only
-    /// half of the callers.
+    /// timestamp, and then needs a newer one. Such a group begins when the previous group on its
+    /// key ends, just before the previous group's callers make their next calls. Without this step,
+    /// each group would have only half of the callers.
     fn begin_first<'a>(
         &'a self,
         options: &'a TransactionOptions,
