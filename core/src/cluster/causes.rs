@@ -23,7 +23,7 @@ impl Cluster {
         timeout.or_last(|| match (store, task.last_cause) {
             (Some(store), _) => store.timeout_error(),
             (None, Some(cause)) => *cause,
-            (None, None) => self.pd.loss(),
+            (None, None) => self.pd.outage_cause(),
         })
     }
 
@@ -32,7 +32,7 @@ impl Cluster {
     pub(crate) fn no_response_at(&self, key: Option<LookupKey<'_>>) -> Error {
         match key.and_then(|key| self.regions.cached_at(key)) {
             Some(region) => region.leader_store().timeout_error(),
-            None => self.pd.loss(),
+            None => self.pd.outage_cause(),
         }
     }
 }

@@ -74,7 +74,7 @@ impl StoreMonitor {
             }
             loop {
                 let listed = call.wait(Why::Response, self.list_once(call.io())).await;
-                match listed.map_err(|error| error.or_last(|| self.pd.loss()))? {
+                match listed.map_err(|error| error.or_last(|| self.pd.outage_cause()))? {
                     Ok(requested_at) => match self.table.refusal(feature) {
                         None => return Ok(()),
                         Some(refusal) if requested_at >= began => return Err(refusal),
@@ -101,7 +101,7 @@ impl StoreMonitor {
                 stores.table.accept_outdated();
             });
         let renewed = call.wait(Why::Response, renewal).await;
-        Ok(renewed.map_err(|error| error.or_last(|| self.pd.loss()))??)
+        Ok(renewed.map_err(|error| error.or_last(|| self.pd.outage_cause()))??)
     }
 
     /// Lists the stores with one request, which concurrent callers share. Returns the time at which

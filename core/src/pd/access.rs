@@ -25,7 +25,8 @@ pub(super) struct Access {
 struct AccessRefusals {
     endpoints: Option<Error>,
     keyspace: Option<Error>,
-    /// The end of the last check of the keyspace, so that a slow one is not outdated on arrival.
+    /// The end of the last check of the keyspace, so that the result of a slow check is not
+    /// outdated on arrival.
     checked_at: Option<Instant>,
 }
 
@@ -43,7 +44,7 @@ impl Access {
     }
 
     /// Records the result of a check that ended at `at`. Without a response, the last state holds.
-    /// Returns the event of a change.
+    /// Returns an event if the keyspace has become available or unavailable.
     pub(super) fn on_keyspace_checked(
         &self,
         at: Instant,

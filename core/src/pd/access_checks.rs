@@ -10,7 +10,8 @@ use crate::call::Call;
 use crate::driver::Io;
 use crate::task::{Flight, join_all, until};
 
-/// The time for which `connect` waits for other endpoints, beyond twice that of the first response.
+/// The time for which `connect` waits for other endpoints, in addition to twice the latency of the
+/// first response.
 const ENDPOINTS_GRACE: Duration = Duration::from_millis(200);
 /// The time from its start for which `connect` waits for an endpoint before the one that has
 /// responded.
@@ -52,9 +53,9 @@ impl PdClient {
         checks.join(io, "load_keyspace", (), check).await == Ok(true)
     }
 
-    /// Checks that the endpoints which no member advertises belong to the same cluster. It waits
-    /// little longer than `round_trip`, since they may be down. A later response fails the calls
-    /// instead.
+    /// Checks that the endpoints which no member advertises belong to the same cluster. These
+    /// endpoints may be down, so the check waits little longer than `round_trip`. If an endpoint
+    /// reports another cluster after that, the client's calls fail instead.
     ///
     /// An endpoint before the one that has responded gets more time: if it is only slow, the first
     /// writes would go to another cluster than the first of the list. Half of the time until

@@ -10,30 +10,27 @@ use crate::driver::TsoGroup;
 
 /// The age at which the allocator is looked up again (PD Go client: `serviceModeUpdateInterval`).
 const ALLOCATOR_MAX_AGE: Duration = Duration::from_secs(3);
-/// The least time between two reports of rejected timestamps.
-const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The keyspace group of all clients without a keyspace, and of the stores.
 const DEFAULT_GROUP: u32 = 0;
 
-/// The known allocator of timestamps.
+/// The result of the last successful lookup of the timestamp allocator, and the known state of the
+/// keyspace groups.
 #[derive(Default)]
-pub(super) struct Timestamps {
+pub(super) struct AllocatorCache {
     /// `None` before the first lookup.
     allocator: RwLock<Option<FoundAllocator>>,
     /// The start time of the last lookup, in nanoseconds on the driver's clock.
     queried_at: AtomicU64,
     revision: AtomicU64,
     /// The highest timestamp that the default keyspace group is known to have reached.
-    of_default_group: AtomicU64,
-    /// The earliest time for the next report of a rejected timestamp, as `queried_at`.
-    next_report: AtomicU64,
+    default_group_ts: AtomicU64,
 }
 
 #[derive(Clone)]
 struct FoundAllocator {
     allocator: Allocator,
-    /// The start time of the lookup that found it.
+    /// The start time of the lookup that found the allocator.
     at: Instant,
 }
 
@@ -48,7 +45,7 @@ pub(super) enum Allocator {
     Primary(Arc<str>, TsoGroup),
 }
 
-impl Timestamps {
+impl AllocatorCache {
     /// The allocator, unless it must be looked up first. `now` and `is_leader` are called only for
     /// a [`Member`](Allocator::Member), so that other clients do not pay for them.
     #[inline]
@@ -99,7 +96,7 @@ impl Timestamps {
     }
 
     /// The newest revision of the keyspace groups that a server has named. Servers that know only
-    /// older ones could name a group that the keyspace has left. Zero while there is no
+    /// older revisions could name a group that the keyspace has left. Zero while there is no
     /// microservice.
     pub(super) fn revision(&self) -> u64 {
         self.revision.load(Ordering::Relaxed)
@@ -114,25 +111,14 @@ impl Timestamps {
     }
 
     /// Whether the default keyspace group is known to have reached a timestamp. Only a client in
-    /// another group keeps track of that.
+    /// another group keeps track of the default group.
     pub(super) fn has_default_group_reached(&self, ts: Timestamp) -> bool {
-        ts.as_u64() <= self.of_default_group.load(Ordering::Relaxed)
+        ts.as_u64() <= self.default_group_ts.load(Ordering::Relaxed)
     }
 
     pub(super) fn on_default_group_reached(&self, ts: Timestamp) {
-        self.of_default_group
+        self.default_group_ts
             .fetch_max(ts.as_u64(), Ordering::Relaxed);
-    }
-
-    /// Claims the report of a rejected timestamp, unless another one was reported recently.
-    pub(super) fn claim_report(&self, now: Instant) -> bool {
-        let is_due = |at| at <= now.as_nanos();
-        let next = now + REPORT_INTERVAL;
-        if !is_due(self.next_report.load(Ordering::Relaxed)) {
-            return false;
-        }
-        // Of several threads that find it due, only the first swaps out a time that has passed.
-        is_due(self.next_report.swap(next.as_nanos(), Ordering::Relaxed))
     }
 }
 
@@ -156,17 +142,10 @@ mod tests {
             (Allocator::PdLeader, old, false, true),
             (Allocator::Primary("tso".into(), group), old, false, true),
         ] {
-            let timestamps = Timestamps::default();
-            timestamps.on_found(found.clone(), Instant::ZERO);
-            let used = timestamps.allocator(|| Instant::ZERO + age, |_| is_leader);
+            let cache = AllocatorCache::default();
+            cache.on_found(found.clone(), Instant::ZERO);
+            let used = cache.allocator(|| Instant::ZERO + age, |_| is_leader);
             assert_eq!(used, is_used.then_some(found), "{age:?} {is_leader}");
         }
-    }
-
-    #[test]
-    fn rejected_timestamps_are_reported_once_in_an_interval() {
-        let timestamps = Timestamps::default();
-        let claim = |seconds| timestamps.claim_report(Instant::ZERO + Duration::from_secs(seconds));
-        assert_eq!([0, 9, 10, 10].map(claim), [true, false, true, false]);
     }
 }

@@ -39,7 +39,7 @@ impl Availability {
     /// Records that a refresh has found no reachable leader. Returns whether an outage begins.
     pub(super) fn on_leader_missing(&self, now: Instant, cause: &Error) -> bool {
         self.change(|state| {
-            // The list of members needs etcd. Timestamps and regions are served while that is slow.
+            // The list of members needs etcd. Timestamps and regions are served while etcd is slow.
             if state.has_served {
                 return false;
             }

@@ -18,7 +18,7 @@ use crate::base::{CircuitBreaker, Error, Instant, TransportError};
 pub(super) struct Breaker {
     phase: BreakerState,
     since: Instant,
-    /// The number of states before this one. Results of requests that were sent in another one
+    /// The number of states before this one. Results of requests that were sent in an earlier state
     /// don't count.
     number: u64,
     admitted: u32,
@@ -35,9 +35,10 @@ enum BreakerState {
 }
 
 impl Breaker {
-    /// Whether a request may be sent, with the number to report its result with.
+    /// Moves to the next state if that is due, and then admits a request. Returns the number to
+    /// pass to `on_result`, or `None` if the request must not be sent.
     pub(super) fn admit(&mut self, config: &CircuitBreaker, now: Instant) -> Option<u64> {
-        if let Some(next) = self.next(config, now) {
+        if let Some(next) = self.next_state(config, now) {
             *self = Breaker {
                 phase: next,
                 since: now,
@@ -58,7 +59,7 @@ impl Breaker {
     }
 
     /// The state that begins now.
-    fn next(&self, config: &CircuitBreaker, now: Instant) -> Option<BreakerState> {
+    fn next_state(&self, config: &CircuitBreaker, now: Instant) -> Option<BreakerState> {
         let has_lasted = |time| now.since(self.since) >= time;
         match self.phase {
             BreakerState::Closed if !has_lasted(config.window) => None,

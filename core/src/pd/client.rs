@@ -7,17 +7,20 @@ use futures_util::future::BoxFuture;
 use tikv_proto::pdpb;
 
 use super::access::Access;
-use super::allocator::{Allocator, Timestamps};
+use super::allocator::{Allocator, AllocatorCache};
 use super::availability::Availability;
 use super::confirmation::Confirmation;
+use super::discovery::RefreshCause;
 use super::errors::{
-    is_final, is_not_pd, is_unimplemented, not_pd, of_header, refusal, with_rate_limit_as_status,
+    error_from_header, is_final, is_not_pd, is_unimplemented, not_pd, refusal_message,
+    with_rate_limit_as_status,
 };
 use super::forwarding::is_served_by_any_member;
 use super::gc_settings::GcSettings;
 use super::leader::LeaderDiscovery;
 use super::lookups::RegionLookups;
 use super::members::Members;
+use super::rejection_reports::RejectionReports;
 use super::wrong_server::needs_new_connection;
 use crate::base::error::server_text::{ServerText, is_transient};
 use crate::base::{
@@ -35,7 +38,8 @@ pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const BRIEF_PD_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Repeats an attempt of several requests to one leader until it succeeds, is refused, or the
-/// budget is used up.
+/// budget is used up. `$pd` is the `PdClient`, and `$call` is the call that backs off. `$attempt`
+/// is a future, which is created anew for each attempt with `$leader` bound to the leader's URL.
 macro_rules! retry_on_leader {
     ($pd:ident, $call:ident, |$leader:ident| $attempt:expr) => {
         loop {
@@ -68,8 +72,9 @@ pub(crate) struct PdClient {
     pub(super) lookups: RegionLookups,
     pub(super) support: PdSupport,
     pub(super) gc_settings: GcSettings,
-    pub(super) timestamps: Timestamps,
-    /// The lookup of their allocator that is in flight, which concurrent callers share.
+    pub(super) rejection_reports: RejectionReports,
+    pub(super) allocator_cache: AllocatorCache,
+    /// The lookup of the timestamp allocator that is in flight, which concurrent callers share.
     pub(super) allocator_lookups: Arc<Flights<(), Result<Allocator>>>,
     pub(super) call_options: Arc<CallOptions>,
     mode: KeyMode,
@@ -101,7 +106,8 @@ impl PdClient {
             lookups: RegionLookups::default(),
             support: PdSupport::default(),
             gc_settings: GcSettings::default(),
-            timestamps: Timestamps::default(),
+            rejection_reports: RejectionReports::default(),
+            allocator_cache: AllocatorCache::default(),
             allocator_lookups: Arc::default(),
             call_options,
             mode,
@@ -143,6 +149,8 @@ impl PdClient {
         self.send(call, url, None, command, deadline).await
     }
 
+    /// Sends a request to `url` once, through the member `via` if there is one. Records whether the
+    /// server was reached, and replaces the connection if the wrong server may have responded.
     pub(super) async fn send(
         &self,
         call: &mut Call<'_>,
@@ -205,6 +213,8 @@ impl PdClient {
         self.execute_at(call, &leader, command).await
     }
 
+    /// Sends a request to `leader` once. Passes the outcome to the circuit breaker, ends an outage
+    /// if PD has served the request, and refreshes the members if the leader may have changed.
     async fn execute_at(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -249,12 +259,12 @@ impl PdClient {
                 } else {
                     self.refresh_if_old(call, via.is_some());
                 }
-                error.map_or(Ok(response), |error| Err(of_header(name, &error)))
+                error.map_or(Ok(response), |error| Err(error_from_header(name, &error)))
             }
             Err(error) if is_unimplemented(&error) => Err(self.on_unimplemented(path, leader)),
             Err(error) => {
-                if let Some(message) = refusal(&error) {
-                    // A member refuses to forward to one that does not lead any more.
+                if let Some(message) = refusal_message(&error) {
+                    // A member refuses to forward to a member that does not lead any more.
                     if via.is_some() {
                         let _ = self.refresh_for(call).await;
                     }
@@ -263,10 +273,14 @@ impl PdClient {
                 if self.has_other_leader(leader) {
                     return Err(error);
                 }
-                let is_etcd_slow = reads_etcd && call.now() >= deadline;
-                // The first error is more useful than that of the refresh, unless that is a
-                // mismatch, which is final.
-                match self.refresh_after_failure(call, is_etcd_slow).await {
+                let reason = if reads_etcd && call.now() >= deadline {
+                    RefreshCause::SlowEtcd
+                } else {
+                    RefreshCause::LeaderInDoubt
+                };
+                // The request's error is more useful than the error of the refresh. The exception
+                // is a mismatch of the cluster id, which is final.
+                match self.refresh_after_failure(call, reason).await {
                     Err(mismatch @ Error::ClusterIdMismatch { .. }) => Err(mismatch),
                     Ok(()) | Err(_) => Err(error),
                 }
@@ -279,7 +293,7 @@ impl PdClient {
         let method = path.rsplit('/').next().unwrap_or(path);
         self.support.on_unimplemented(method);
         let feature = match method {
-            // Every supported PD has it, and no key can be located without it.
+            // Every supported PD has this method, and no key can be located without it.
             "BatchScanRegions" => Feature::MinimumVersion,
             _ => Feature::PdRequest(method),
         };

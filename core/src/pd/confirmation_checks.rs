@@ -4,14 +4,23 @@
 use std::sync::Arc;
 
 use super::PdClient;
-use super::errors::of_header;
+use super::errors::error_from_header;
 use crate::backoff::budget;
 use crate::base::{Error, Result, Why};
 use crate::call::Call;
 use crate::wire::Command;
 
+/// Whether a server must give its cluster id before it gets a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum IdRequirement {
+    Required,
+    /// A server that does not give its id passes if it is still the route to the leader.
+    Optional,
+}
+
 impl PdClient {
-    /// Checks the cluster of the server that gets `command` for `leader`, unless PD does.
+    /// Checks the cluster of the server that gets `command` for `leader`, unless PD checks the
+    /// cluster id of that command itself.
     pub(super) async fn confirm_cluster_for(
         self: &Arc<Self>,
         call: &Call<'_>,
@@ -22,18 +31,21 @@ impl PdClient {
             return Ok(());
         }
         let via = self.forwarder_for(command);
-        self.confirm_cluster(call, via.as_ref().unwrap_or(leader), true)
-            .await
+        self.confirm_cluster(
+            call,
+            via.as_ref().unwrap_or(leader),
+            IdRequirement::Required,
+        )
+        .await
     }
 
     /// Checks that the server at `url` belongs to the client's cluster. After a failure, this looks
-    /// up the leader again before it returns. Unless `needs_id`, a server that does not give its id
-    /// passes if it is still the route to the leader.
+    /// up the leader again before it returns.
     pub(super) async fn confirm_cluster(
         self: &Arc<Self>,
         call: &Call<'_>,
         url: &Arc<str>,
-        needs_id: bool,
+        requirement: IdRequirement,
     ) -> Result<()> {
         if self.confirmation.holds_for(url, call.now()) {
             return Ok(());
@@ -49,7 +61,7 @@ impl PdClient {
             Ok(())
         });
         let queried = call.wait(Why::MemberRefresh, query).await;
-        let Err(error) = queried.map_err(|error| error.or_last(|| self.loss()))?? else {
+        let Err(error) = queried.map_err(|error| error.or_last(|| self.outage_cause()))?? else {
             return Ok(());
         };
 
@@ -62,7 +74,7 @@ impl PdClient {
                 Err(Error::pd("GetMembers", format!("not leader: {error}")))
             }
             Error::ClusterIdMismatch { .. } => Err(error),
-            _ if is_same_route && !needs_id => Ok(()),
+            _ if is_same_route && requirement == IdRequirement::Optional => Ok(()),
             _ => Err(error),
         }
     }
@@ -72,7 +84,10 @@ impl PdClient {
         let reply = self.member_list(call, url, call.config().pd.timeout).await;
         let header = reply?.header.unwrap_or_default();
         match (self.cluster_id(), header.cluster_id) {
-            (_, 0) => Err(of_header("GetMembers", &header.error.unwrap_or_default())),
+            (_, 0) => Err(error_from_header(
+                "GetMembers",
+                &header.error.unwrap_or_default(),
+            )),
             (expected, got) if got == expected => Ok(()),
             (expected, got) => Err(Error::ClusterIdMismatch {
                 expected,

@@ -19,20 +19,38 @@ use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Measure;
 use crate::wire::Command;
 
+/// The reason for a refresh of the members. It decides whether a failed refresh shows an outage.
+#[derive(Clone, Copy)]
+pub(super) enum RefreshCause {
+    /// The leader is not known, or may have changed.
+    LeaderInDoubt,
+    /// A request has timed out reading etcd. The leader may still serve other requests.
+    SlowEtcd,
+    /// PD has responded to a request, and the periodic refresh is due.
+    Periodic,
+}
+
+impl RefreshCause {
+    fn is_leader_serving(self) -> bool {
+        matches!(self, RefreshCause::SlowEtcd | RefreshCause::Periodic)
+    }
+}
+
 impl PdClient {
     /// Queries the members for the leader. Concurrent callers share one refresh.
     pub(crate) async fn refresh(self: &Arc<Self>, io: &Io<'_>) -> Result<()> {
-        self.refresh_after(io, false).await
+        self.refresh_after(io, RefreshCause::LeaderInDoubt).await
     }
 
-    /// As [`PdClient::refresh`]. `has_served`: a response or a slow etcd has caused the refresh, so
-    /// its failure shows no outage.
-    async fn refresh_after(self: &Arc<Self>, io: &Io<'_>, has_served: bool) -> Result<()> {
+    /// As [`PdClient::refresh`]. If `reason` implies that the leader is serving, a failure of the
+    /// refresh shows no outage.
+    async fn refresh_after(self: &Arc<Self>, io: &Io<'_>, reason: RefreshCause) -> Result<()> {
         let pd = self.clone();
         self.refreshes
             .join(io, "pd_member_refresh", (), move |io| async move {
                 let call = Call::new(&io, &pd.call_options, budget::UNLIMITED);
-                pd.availability.on_refresh_started(has_served);
+                pd.availability
+                    .on_refresh_started(reason.is_leader_serving());
                 let found = pd.query_members(&call).await;
                 if let Err(cause) = &found {
                     pd.discovery.on_refresh_failed(cause);
@@ -48,19 +66,19 @@ impl PdClient {
         self: &'a Arc<Self>,
         call: &'a Call<'_>,
     ) -> BoxFuture<'a, Result<()>> {
-        self.refresh_after_failure(call, false)
+        self.refresh_after_failure(call, RefreshCause::LeaderInDoubt)
     }
 
-    /// As [`PdClient::refresh_for`]. `is_etcd_slow`: the failed request has timed out reading etcd.
+    /// As [`PdClient::refresh_for`], with the reason that the failed request suggests.
     pub(super) fn refresh_after_failure<'a>(
         self: &'a Arc<Self>,
         call: &'a Call<'_>,
-        is_etcd_slow: bool,
+        reason: RefreshCause,
     ) -> BoxFuture<'a, Result<()>> {
         boxed(async move {
-            let refresh = self.refresh_after(call.io(), is_etcd_slow);
+            let refresh = self.refresh_after(call.io(), reason);
             let refreshed = call.wait(Why::MemberRefresh, refresh).await;
-            refreshed.map_err(|error| error.or_last(|| self.loss()))?
+            refreshed.map_err(|error| error.or_last(|| self.outage_cause()))?
         })
     }
 
@@ -71,7 +89,7 @@ impl PdClient {
 
     /// The last error from the PD members, for calls whose deadline passed while they waited for
     /// PD.
-    pub(crate) fn loss(&self) -> Error {
+    pub(crate) fn outage_cause(&self) -> Error {
         let loss = self.availability.cause();
         loss.unwrap_or_else(|| self.timeout_error().at(None))
     }
@@ -90,7 +108,8 @@ impl PdClient {
         }
     }
 
-    /// Reports that PD is back, if it was lost. Called after each response that needs a leader.
+    /// Records a response that needs a leader: starts the periodic refresh if it is due, and
+    /// reports the end of an outage.
     pub(super) fn on_response(
         self: &Arc<Self>,
         call: &Call<'_>,
@@ -124,7 +143,8 @@ impl PdClient {
         });
     }
 
-    /// Refreshes the members periodically: new ones can replace the known ones.
+    /// Refreshes the members in the background if the list is old, since new members can replace
+    /// the known ones. About once a minute, also clears the record of the methods that PD lacks.
     pub(super) fn refresh_if_old(self: &Arc<Self>, call: &Call<'_>, is_forwarding: bool) {
         plant!(KeepForwarding => return);
         let io = call.io();
@@ -140,11 +160,11 @@ impl PdClient {
         let pd = self.clone();
         io.spawn("pd_member_refresh", async move |io| {
             // The next request to PD would detect the same failure.
-            let _ = pd.refresh_after(&io, true).await;
+            let _ = pd.refresh_after(&io, RefreshCause::Periodic).await;
         });
     }
 
-    /// The server that forwards requests to the leader, if this client can't reach that.
+    /// The server that forwards requests to the leader, if this client can't reach the leader.
     pub(super) fn forwarder(&self) -> Option<Arc<str>> {
         if self.call_options.config.forwarding {
             self.discovery.forwarder()
@@ -171,7 +191,8 @@ impl PdClient {
         (urls.map(|url| url.to_string()).collect(), members.has_tls())
     }
 
-    /// The error of a request that was sent to `url`, through `via` if that is given.
+    /// The error of a request that was sent to `url`, through `via` if that is given. Also records
+    /// the failure of `via`, so that another member takes over the forwarding.
     pub(super) fn failure(
         &self,
         error: TransportError,
@@ -188,7 +209,8 @@ impl PdClient {
             .advertised_by(|| was_never_reached().then_some(advertiser))
     }
 
-    /// The error if the leader has not responded in time; before it is known, any endpoint.
+    /// The error if the leader has not responded in time. While no leader is known, the error names
+    /// all endpoints.
     pub(crate) fn timeout_error(&self) -> TransportError {
         TransportError::Deadline {
             address: self.discovery.address(),
@@ -196,11 +218,12 @@ impl PdClient {
         }
     }
 
+    /// The URL of the leader. If no leader is known, refreshes the members first.
     pub(super) async fn leader(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Arc<str>> {
         if let Some(leader) = self.discovery.leader() {
             return Ok(leader);
         }
         self.refresh_for(call).await?;
-        self.discovery.leader().ok_or_else(|| self.loss())
+        self.discovery.leader().ok_or_else(|| self.outage_cause())
     }
 }

@@ -23,7 +23,7 @@ impl Error {
 }
 
 /// The error in the header of a response to the request named `call`.
-pub(super) fn of_header(call: &'static str, error: &pdpb::Error) -> Error {
+pub(super) fn error_from_header(call: &'static str, error: &pdpb::Error) -> Error {
     let message = &error.message;
     match error.r#type() {
         pdpb::ErrorType::NotBootstrapped => Error::pd(
@@ -68,7 +68,7 @@ pub(super) fn is_unimplemented(error: &Error) -> bool {
 
 /// PD's message, if a service without a header has refused a request: other failures have other
 /// codes.
-pub(super) fn refusal(error: &Error) -> Option<&Arc<str>> {
+pub(super) fn refusal_message(error: &Error) -> Option<&Arc<str>> {
     match error {
         Error::Transport(failure) => match &failure.error {
             TransportError::Status {

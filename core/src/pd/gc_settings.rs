@@ -32,7 +32,7 @@ impl GcSettings {
         self.has_own_gc.load(Ordering::Relaxed)
     }
 
-    /// Whether its collector may keep a safe point under a metadata key of the keyspace.
+    /// Whether the keyspace's collector may keep a safe point under a metadata key of the keyspace.
     pub(super) fn has_safe_point_key(&self) -> bool {
         self.has_safe_point_key.load(Ordering::Relaxed)
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::PdClient;
+use super::confirmation_checks::IdRequirement;
 use super::errors::is_final;
 use crate::base::error::server_text::{REDIRECT_FAILED, ServerText};
 use crate::base::error::{Undetermined, Unsupported};
@@ -115,8 +116,11 @@ impl PdClient {
         let via = self.forwarder();
         let url = via.as_ref().unwrap_or(&leader);
         // An operator must be able to look at a PD whose gRPC service is failing.
-        let is_write = !matches!(&*request.method, "GET" | "HEAD" | "OPTIONS");
-        self.confirm_cluster(call, url, is_write).await?;
+        let requirement = match &*request.method {
+            "GET" | "HEAD" | "OPTIONS" => IdRequirement::Optional,
+            _ => IdRequirement::Required,
+        };
+        self.confirm_cluster(call, url, requirement).await?;
 
         let timeout = request.attempt_timeout.min(TIMEOUT_MAX);
         let deadline = call.request_deadline(call.now(), timeout)?;
@@ -132,7 +136,7 @@ impl PdClient {
                 match effect_of_unserved(&response) {
                     None => Ok(*response),
                     Some(effect) => Err(HttpFailure {
-                        error: unserved(url, &response),
+                        error: unserved_error(url, &response),
                         effect,
                     }),
                 }
@@ -175,7 +179,7 @@ fn effect_of_unserved(response: &HttpResponse) -> Option<HttpEffect> {
 
 /// The error for a response that is not that of the leader. The start of a body that was cut short
 /// would not show the cause.
-fn unserved(member: &str, response: &HttpResponse) -> Error {
+fn unserved_error(member: &str, response: &HttpResponse) -> Error {
     match response.body.strip_suffix(REDIRECT_FAILED) {
         Some(part) if !part.is_empty() => {
             let message = format!("{member} lost PD's leader in the middle of the response");

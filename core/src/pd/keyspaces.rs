@@ -19,7 +19,7 @@ use crate::call::Call;
 
 /// The most keyspaces per request. PD reads them in one etcd transaction, which takes 128 keys at
 /// most.
-const PAGE: u32 = 100;
+const PAGE_SIZE: u32 = 100;
 /// The name of the keyspace with the id 0.
 const DEFAULT_KEYSPACE: &str = "DEFAULT";
 
@@ -55,12 +55,13 @@ impl PdClient {
                 return Ok(found);
             }
             let why = "is disabled, or is still being created";
-            let cause = unusable(&keyspace.to_string(), why);
+            let cause = unusable_keyspace(&keyspace.to_string(), why);
             call.back_off(BackoffKind::PdRpc, cause).await?;
         }
     }
 
-    /// Loads the client's keyspace again. Returns the error for its calls, if it can't be used.
+    /// Loads the client's keyspace again. Updates the GC settings. If the keyspace can't be used,
+    /// returns the error for the client's calls.
     pub(super) async fn keyspace_refusal(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -73,7 +74,7 @@ impl PdClient {
             return Ok(Some(Error::KeyspaceNotFound { name }));
         };
         self.gc_settings.on_keyspace_loaded(&meta);
-        Ok((meta.state() != KeyspaceState::Enabled).then(|| in_state(name, meta.state())))
+        Ok((meta.state() != KeyspaceState::Enabled).then(|| state_error(name, meta.state())))
     }
 
     async fn load_keyspace(
@@ -122,7 +123,7 @@ impl PdClient {
         let mut all = Vec::new();
         let mut next = Some(0);
         while let Some(start) = next {
-            let page = self.list_keyspaces(call, start, PAGE).await?;
+            let page = self.list_keyspaces(call, start, PAGE_SIZE).await?;
             all.extend(page.keyspaces);
             next = page.next;
         }
@@ -171,26 +172,26 @@ fn check_usable(meta: KeyspaceMeta) -> Result<Option<KeyspaceFound>> {
         (Some(id), _) => id,
         (None, Some(keyspace_meta::Keyspace::KeyspaceIdentity(_))) => {
             let what = "belongs to a namespace (API v3), which this client does not support";
-            return Err(unusable(&name, what));
+            return Err(unusable_keyspace(&name, what));
         }
-        (None, _) => return Err(unusable(&name, "has no valid id")),
+        (None, _) => return Err(unusable_keyspace(&name, "has no valid id")),
     };
     match state {
         KeyspaceState::Enabled => Ok(Some(KeyspaceFound { id, name })),
-        // PD enables it once its regions have been split.
+        // PD enables a new keyspace once its regions have been split.
         KeyspaceState::Disabled if meta.state_changed_at == meta.created_at => Ok(None),
         KeyspaceState::Disabled | KeyspaceState::Archived | KeyspaceState::Tombstone => {
-            Err(in_state(&name, state))
+            Err(state_error(&name, state))
         }
     }
 }
 
-fn in_state(name: &str, state: KeyspaceState) -> Error {
+fn state_error(name: &str, state: KeyspaceState) -> Error {
     let why = format!("{IN_STATE}{}", state.as_str_name());
-    unusable(name, &why)
+    unusable_keyspace(name, &why)
 }
 
-fn unusable(name: &str, why: &str) -> Error {
+fn unusable_keyspace(name: &str, why: &str) -> Error {
     Error::pd("LoadKeyspace", format!("keyspace {name} {why}"))
 }
 

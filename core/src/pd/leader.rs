@@ -16,9 +16,10 @@ use crate::base::{Error, Instant, Result, RwLock, claim_interval};
 /// The age at which a response of PD causes a refresh of the members. A client in use lists the
 /// stores every 10 s by default, so it learns of a new member within 30 s.
 const MEMBERS_MAX_AGE: Duration = Duration::from_secs(15);
-/// The same while requests are forwarded: the leader may be reachable again.
+/// Replaces [`MEMBERS_MAX_AGE`] while requests are forwarded: the leader may be reachable again.
 const FORWARDING_MAX_AGE: Duration = Duration::from_secs(2);
-/// The same while requests wait for a connection to the leader: another member may lead by now.
+/// Replaces [`MEMBERS_MAX_AGE`] while requests wait for a connection to the leader: another member
+/// may lead by now.
 const SILENT_MAX_AGE: Duration = Duration::from_millis(500);
 
 /// The members and the leader of PD, as far as one client has discovered them.
@@ -131,8 +132,8 @@ impl LeaderDiscovery {
     /// Applies the lists of a refresh: the `first` usable one, and the leader's own if it was
     /// queried too. Returns the route to the leader, and the servers that requests use from now on.
     ///
-    /// All of it happens under one lock, so that no request goes directly to a leader that is among
-    /// the `unreachable` servers while a member can forward it.
+    /// The whole update happens under one lock, so that no request goes directly to a leader that
+    /// is among the `unreachable` servers while a member can forward it.
     ///
     /// # Errors
     ///
@@ -140,13 +141,13 @@ impl LeaderDiscovery {
     pub(super) fn finish_refresh<'a>(
         &self,
         first: &MemberList,
-        of_leader: Option<&MemberList>,
+        leader_list: Option<&MemberList>,
         unreachable: &'a [(Arc<str>, Error)],
         may_forward: bool,
     ) -> Result<(LeaderRoute<'a>, NextHops)> {
         let mut members = self.members.write();
         members.learn(&first.from, &first.response)?;
-        if let Some(list) = of_leader {
+        if let Some(list) = leader_list {
             members.learn(&list.from, &list.response)?;
         }
         self.cluster_id

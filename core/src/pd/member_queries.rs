@@ -27,7 +27,8 @@ impl PdClient {
         let before = self.discovery.begin_refresh(began);
         let mut failures = QueryFailures::default();
         let first = self.first_member_list(call, None, &mut failures).await?;
-        self.adopt(call, first, failures, began, before).await
+        self.adopt_member_list(call, first, failures, began, before)
+            .await
     }
 
     /// Queries the members other than a leader whose address is silent, and adopts their list if
@@ -44,11 +45,14 @@ impl PdClient {
         if members.leader() == Some(leader) {
             return Ok(());
         }
-        self.adopt(call, first, failures, began, before).await
+        self.adopt_member_list(call, first, failures, began, before)
+            .await
     }
 
-    /// Applies the first usable list of a refresh that `began` with the route `before`.
-    async fn adopt(
+    /// Applies the first usable list of a refresh that `began` with the route `before`. If the
+    /// route changes, clears the record of the methods that PD lacks. If no route reaches the
+    /// leader, reports an outage.
+    async fn adopt_member_list(
         &self,
         call: &Call<'_>,
         first: MemberList,
@@ -58,17 +62,17 @@ impl PdClient {
     ) -> Result<()> {
         // The leader may be as slow as the member that has responded.
         let timeout = MEMBER_TIMEOUT.max(call.now().since(began) * 3 / 2);
-        let of_leader = self
+        let leader_list = self
             .find_leader_url(call, &first, timeout, &mut failures)
             .await;
 
         let (route, after) = self.discovery.finish_refresh(
             &first,
-            of_leader.as_ref(),
+            leader_list.as_ref(),
             &failures.unreachable,
             call.config().forwarding,
         )?;
-        let responder = of_leader.unwrap_or(first).from;
+        let responder = leader_list.unwrap_or(first).from;
         self.confirmation.record(responder, began);
         if after != before {
             self.support.reset();
@@ -110,22 +114,25 @@ impl PdClient {
         loop {
             if let Some((index, url)) = unqueried.next() {
                 // PD may be slower than the short timeout, and no other member is left to try.
-                let is_long = self.availability.may_be_slow() && index + 1 == member_count;
-                let timeout = if is_long {
+                let has_full_timeout = self.availability.may_be_slow() && index + 1 == member_count;
+                let timeout = if has_full_timeout {
                     call.config().pd.timeout
                 } else {
                     MEMBER_TIMEOUT
                 };
                 queries.push(query(url.clone(), index < member_count, timeout));
-                may_repeat |= is_long;
+                may_repeat |= has_full_timeout;
             }
 
             // The last member may be down, and all others slow.
             let others = &urls[..member_count.saturating_sub(1)];
-            if may_repeat && others.iter().all(|url| failures.of(url).is_some()) {
+            if may_repeat && others.iter().all(|url| failures.error_at(url).is_some()) {
                 may_repeat = false;
-                let is_slow =
-                    |url: &&Arc<str>| failures.of(url).is_some_and(Error::is_response_timeout);
+                let is_slow = |url: &&Arc<str>| {
+                    failures
+                        .error_at(url)
+                        .is_some_and(Error::is_response_timeout)
+                };
                 for url in others.iter().filter(is_slow) {
                     queries.push(query(url.clone(), true, call.config().pd.timeout));
                 }
@@ -144,7 +151,7 @@ impl PdClient {
                 Err(Error::DeadlineExceeded(_)) => {}
                 Ok(Some((_, _, Err(Error::Closed)))) | Err(_) => return Err(Error::Closed),
                 Ok(Some((url, is_member, Err(error)))) => failures.add(&url, error, is_member),
-                Ok(None) => return Err(failures.error()),
+                Ok(None) => return Err(failures.most_useful_error()),
             }
         }
     }
@@ -162,7 +169,7 @@ impl PdClient {
         let mut members = self.discovery.snapshot();
         members.learn(&list.from, &list.response).ok()?;
         let urls = members.leader_candidates().iter();
-        let urls = urls.filter(|url| failures.of(url).is_none());
+        let urls = urls.filter(|url| failures.error_at(url).is_none());
         let query = async |url| (url, self.member_list(call, url, timeout).await);
         let mut queries = Unordered::new();
         for url in urls {
@@ -223,7 +230,7 @@ impl PdClient {
 struct QueryFailures {
     unreachable: Vec<(Arc<str>, Error)>,
     /// The last error of a server that may be a member of this cluster.
-    of_member: Option<Error>,
+    member_error: Option<Error>,
     mismatch: Option<Error>,
     not_pd: Option<Error>,
 }
@@ -238,20 +245,21 @@ impl QueryFailures {
             // The errors of the members are more useful than those of a URL that may be outdated.
             _ if !is_member => {}
             _ if is_not_pd(&error) => self.not_pd = Some(error),
-            _ => self.of_member = Some(error),
+            _ => self.member_error = Some(error),
         }
     }
 
     /// The error of a server that was unreachable.
-    fn of(&self, url: &Arc<str>) -> Option<&Error> {
+    fn error_at(&self, url: &Arc<str>) -> Option<&Error> {
         let failure = self.unreachable.iter().find(|(failed, _)| failed == url);
         failure.map(|(_, error)| error)
     }
 
-    /// The most useful error. Another cluster may have got the address of a former member. Its
-    /// error is final, so it counts only if no other member could be one of this cluster.
-    fn error(&self) -> Error {
-        let mut by_priority = [&self.of_member, &self.mismatch, &self.not_pd].into_iter();
+    /// The most useful error. Another cluster may have got the address of a former member. A
+    /// mismatch of the cluster id is final, so it is returned only if no other failed server could
+    /// be a member of this cluster.
+    fn most_useful_error(&self) -> Error {
+        let mut by_priority = [&self.member_error, &self.mismatch, &self.not_pd].into_iter();
         by_priority.find_map(Option::clone).unwrap_or(Error::Closed)
     }
 }

@@ -22,7 +22,7 @@ pub(crate) struct Members {
     /// The URLs at which a member of this cluster has listed the members, and not failed since.
     confirmed: BTreeSet<Arc<str>>,
     /// The endpoints that the user gave. They may lead to PD after all known members have moved.
-    given: Vec<Arc<str>>,
+    given_endpoints: Vec<Arc<str>>,
     /// The learned URLs at which a server has responded, also those of the timestamp microservice.
     reached: BTreeSet<Arc<str>>,
     leader: Option<Arc<str>>,
@@ -53,7 +53,7 @@ impl Members {
         }
         Ok(Members {
             cluster_id: 0,
-            given: urls.clone(),
+            given_endpoints: urls.clone(),
             urls,
             listed: Vec::new(),
             confirmed: BTreeSet::new(),
@@ -107,7 +107,9 @@ impl Members {
     /// The endpoints that the user gave and that no member advertises.
     fn unlisted(&self) -> impl Iterator<Item = &Arc<str>> {
         let is_listed = |url| self.listed().any(|listed| listed == url);
-        self.given.iter().filter(move |url| !is_listed(*url))
+        self.given_endpoints
+            .iter()
+            .filter(move |url| !is_listed(*url))
     }
 
     /// The endpoints that the user gave and that are not known to belong to this cluster.
@@ -117,12 +119,15 @@ impl Members {
 
     /// Whether an unconfirmed endpoint comes before all endpoints that belong to this cluster.
     pub(crate) fn has_skipped_endpoint(&self) -> bool {
-        self.unconfirmed().next() == self.given.first()
+        self.unconfirmed().next() == self.given_endpoints.first()
     }
 
     /// An endpoint that the user gave and that belongs to this cluster.
     pub(crate) fn confirmed_endpoint(&self) -> &Arc<str> {
-        let confirmed = self.given.iter().find(|url| self.confirmed.contains(*url));
+        let confirmed = self
+            .given_endpoints
+            .iter()
+            .find(|url| self.confirmed.contains(*url));
         confirmed.unwrap_or(&self.urls[0])
     }
 
@@ -155,7 +160,7 @@ impl Members {
 
     /// Whether a URL was learned from PD, and no server has ever responded there.
     pub(crate) fn was_never_reached(&self, url: &Arc<str>) -> bool {
-        !self.reached.contains(url) && !self.given.contains(url)
+        !self.reached.contains(url) && !self.given_endpoints.contains(url)
     }
 
     /// Records that a server has responded at this URL.
@@ -227,7 +232,11 @@ impl Members {
         self.listed = std::iter::once(leader).chain(others).collect();
 
         let mut confirmed = std::mem::take(&mut self.confirmed);
-        confirmed.retain(|url| self.listed().chain(&self.given).any(|known| known == url));
+        confirmed.retain(|url| {
+            self.listed()
+                .chain(&self.given_endpoints)
+                .any(|known| known == url)
+        });
         confirmed.insert(from.clone());
         self.confirmed = confirmed;
 
@@ -303,10 +312,10 @@ mod tests {
 
     #[test]
     fn endpoints_get_the_scheme_that_matches_the_tls_setting() {
-        let given = ["a:1", "http://b:2/", "https://c:3", "a:1"].map(String::from);
-        let members = Members::new(given[..2].to_vec(), false).unwrap();
+        let given_endpoints = ["a:1", "http://b:2/", "https://c:3", "a:1"].map(String::from);
+        let members = Members::new(given_endpoints[..2].to_vec(), false).unwrap();
         assert_eq!(urls(&members), ["http://a:1", "http://b:2"]);
-        let members = Members::new(given, true).unwrap();
+        let members = Members::new(given_endpoints, true).unwrap();
         assert_eq!(
             urls(&members),
             ["https://a:1", "https://b:2", "https://c:3"]

@@ -16,6 +16,7 @@
 //! | `breaker` | the circuit breaker for region lookups |
 //! | `checked`, `path_names` | the application's own requests; names that PD reads as paths |
 //! | `timestamps`, `allocator` | new timestamps; the server that allocates them |
+//! | `rejection_reports` | the rate limit for reports of rejected timestamps |
 //! | `external` | the external and the minimum timestamp |
 //! | `region_lookup`, `single_lookups` | region lookups by key and range; by id |
 //! | `lookups`, `lookup_batch` | `RegionLookups`: their queues and their breaker; their batches |
@@ -57,6 +58,7 @@ mod members;
 mod path_names;
 mod query_region;
 mod region_lookup;
+mod rejection_reports;
 mod reroute;
 mod resolved;
 mod resource_groups;

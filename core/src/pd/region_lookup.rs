@@ -1,5 +1,5 @@
-//! Region lookups. Those of one client share requests (`lookup_batch`), and ranges are looked up
-//! together.
+//! Region lookups. The lookups of one client share requests (`lookup_batch`), and ranges are looked
+//! up together.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,7 +89,7 @@ impl PdClient {
         loop {
             let lookup = self.query(call.io(), Member::Leader, query.clone());
             let ended = call.wait(Why::Response, lookup).await;
-            let cause = match ended.map_err(|error| error.or_last(|| self.loss()))? {
+            let cause = match ended.map_err(|error| error.or_last(|| self.outage_cause()))? {
                 Ok(Some(region)) => return Ok(region),
                 Ok(None) => no_region(),
                 Err(error) if is_final(&error) => return Err(error),
@@ -129,7 +129,8 @@ impl PdClient {
         batch: &LookupBatch,
     ) -> Result<Arc<[pdpb::Region]>> {
         if let Some(before) = &batch.before {
-            // Its result is for other callers. A lost request must not block this batch.
+            // The result of the previous request is for other callers. A lost request must not
+            // block this batch.
             let deadline = io.now() + PREVIOUS_WAIT_MAX;
             let _ = until(io, Some(deadline), Why::Response, before.wait()).await;
         }

@@ -35,7 +35,8 @@ impl PdClient {
     }
 
     /// Looks for another allocator in the background, since a request was dropped without its
-    /// timestamp. If callers drop all requests before they fail, nothing else would.
+    /// timestamp. If callers drop all requests before they fail, no failure would start that
+    /// search.
     #[cold]
     pub(super) fn on_timestamp_dropped(
         self: &Arc<Self>,

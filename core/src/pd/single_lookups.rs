@@ -41,7 +41,7 @@ impl PdClient {
             pd.look_up_in_lane(&io, region_id, waiting).await
         });
         let found = call.wait(Why::Response, found).await;
-        found.map_err(|error| error.or_last(|| self.loss()))??
+        found.map_err(|error| error.or_last(|| self.outage_cause()))??
     }
 
     async fn look_up_in_lane(
@@ -59,7 +59,7 @@ impl PdClient {
         match until(io, Some(queue_deadline), Why::Response, queued).await {
             Ok(Ok(())) => {}
             Ok(Err(Aborted)) => return Ok(None),
-            Err(Error::DeadlineExceeded(_)) => return Err(self.loss()),
+            Err(Error::DeadlineExceeded(_)) => return Err(self.outage_cause()),
             Err(error) => return Err(error),
         }
         // The caller has a deadline of its own.

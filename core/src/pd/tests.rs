@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tikv_proto::{keyspacepb, metapb, pdpb, resource_manager};
 
-use super::errors::refusal;
+use super::errors::refusal_message;
 use super::leader::MemberList;
 use super::*;
 use crate::base::{Error, KeyMode, Keyspace, Mutex, ProtocolConfig, TransportError};
@@ -202,7 +202,7 @@ fn an_invalid_argument_is_a_refusal_but_an_outage_is_not() {
         .at(None)
     };
     assert_eq!(
-        [2, 3, 14].map(|code| refusal(&status(code)).is_some()),
+        [2, 3, 14].map(|code| refusal_message(&status(code)).is_some()),
         [true, true, false]
     );
 }

@@ -47,7 +47,7 @@ impl PdClient {
                 Err(error) => error,
             };
             // The microservice may work while PD does not.
-            if !self.timestamps.has_primary() && !self.has_left_old_leader(&error) {
+            if !self.allocator_cache.has_primary() && !self.has_left_old_leader(&error) {
                 let refreshed = self.refresh_for(call).await;
                 if let Err(mismatch @ Error::ClusterIdMismatch { .. }) = refreshed {
                     return Err(mismatch);
@@ -70,22 +70,22 @@ impl PdClient {
     /// Reports an unusable timestamp, and returns the error for it.
     pub(crate) fn reject_timestamp(&self, call: &Call<'_>, message: String) -> Error {
         let error = Error::pd("Tso", message);
-        if self.timestamps.claim_report(call.now()) {
+        if self.rejection_reports.claim(call.now()) {
             let cause = error.clone();
             call.io().report(&Event::TimestampRejected { cause });
         }
         error
     }
 
-    /// Whether a timestamp may be above those that the stores get. They use the default keyspace
-    /// group, and each group has a clock of its own.
+    /// Whether a timestamp may be above those that the stores get. The stores use the default
+    /// keyspace group, and each group has a clock of its own.
     pub(crate) fn may_be_ahead_of_stores(&self, ts: Timestamp) -> bool {
-        self.other_keyspace_group().is_some() && !self.timestamps.has_default_group_reached(ts)
+        self.other_keyspace_group().is_some() && !self.allocator_cache.has_default_group_reached(ts)
     }
 
     /// The client's keyspace group, unless that is the default one.
     pub(crate) fn other_keyspace_group(&self) -> Option<u32> {
-        self.timestamps.other_group()
+        self.allocator_cache.other_group()
     }
 
     /// Waits until the default keyspace group, to which PD's leader forwards, has reached a
@@ -96,10 +96,10 @@ impl PdClient {
         wanted: Timestamp,
     ) -> Result<()> {
         let mut call = call.step(budget::TSO_MS);
-        while !self.timestamps.has_default_group_reached(wanted) {
+        while !self.allocator_cache.has_default_group_reached(wanted) {
             let cause = match self.timestamp_from(&mut call, Allocator::PdLeader).await {
                 Ok(ts) => {
-                    self.timestamps.on_default_group_reached(ts);
+                    self.allocator_cache.on_default_group_reached(ts);
                     if ts >= wanted {
                         break;
                     }
@@ -126,6 +126,8 @@ impl PdClient {
         self.timestamp_from(call, allocator).await
     }
 
+    /// Requests one timestamp from `allocator`. After a success, starts the periodic lookup of the
+    /// allocator if that is due.
     async fn timestamp_from(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -170,7 +172,7 @@ impl PdClient {
             let recoveries = self.call_options.recoveries();
             recoveries.on_served(Service::Pd, call.ended_at());
         }
-        if self.timestamps.is_lookup_due(call.ended_at()) {
+        if self.allocator_cache.is_lookup_due(call.ended_at()) {
             self.discovery
                 .on_reached(via.as_ref().unwrap_or(&request.url));
             drop(self.look_up_allocator(call.io()));
@@ -180,12 +182,12 @@ impl PdClient {
 
     async fn allocator(self: &Arc<Self>, call: &Call<'_>) -> Result<Allocator> {
         let is_leader = |url: &Arc<str>| self.discovery.is_leader(url);
-        if let Some(known) = self.timestamps.allocator(|| call.now(), is_leader) {
+        if let Some(known) = self.allocator_cache.allocator(|| call.now(), is_leader) {
             return Ok(known);
         }
         let lookup = self.look_up_allocator(call.io());
         let found = boxed(call.wait(Why::MemberRefresh, lookup)).await;
-        found.map_err(|error| error.or_last(|| self.loss()))?
+        found.map_err(|error| error.or_last(|| self.outage_cause()))?
     }
 
     /// Looks up the allocator, once for all concurrent callers. Continues if the future is dropped;
@@ -195,14 +197,14 @@ impl PdClient {
         io: &Io<'_>,
     ) -> impl Future<Output = Result<Allocator>> + Send + use<> {
         let now = io.now();
-        self.timestamps.on_lookup_started(now);
+        self.allocator_cache.on_lookup_started(now);
         let pd = self.clone();
         let lookups = &self.allocator_lookups;
         let found = lookups.join(io, "timestamp_allocator", (), async move |io| {
             let found = pd
                 .find_allocator(&mut Call::new(&io, &pd.call_options, budget::UNLIMITED))
                 .await?;
-            pd.timestamps.on_found(found.clone(), now);
+            pd.allocator_cache.on_found(found.clone(), now);
             Ok(found)
         });
         async { found.await? }
@@ -214,16 +216,16 @@ impl PdClient {
         let is_forwarded = self.forwarder().is_some();
         let info = self.call_once(call, request).await?;
         // If PD switches between the two by itself, only the leader knows that the microservice is
-        // in use. It would forward to the default group.
+        // in use. The leader would forward timestamp requests to the default group.
         let may_be_wrong =
-            is_forwarded && self.codec().keyspace().is_some() && self.timestamps.has_primary();
+            is_forwarded && self.codec().keyspace().is_some() && self.allocator_cache.has_primary();
         match info.service_modes().next() {
             Some(pdpb::ServiceMode::PdSvcMode) if may_be_wrong => Err(Error::pd(
                 "GetClusterInfo",
                 "only PD's leader can confirm that the timestamp microservice is off",
             )),
             Some(pdpb::ServiceMode::PdSvcMode) => {
-                self.timestamps.on_microservice_off();
+                self.allocator_cache.on_microservice_off();
                 Ok(match self.codec().keyspace() {
                     Some(_) => Allocator::Member(leader),
                     None => Allocator::PdLeader,
@@ -237,8 +239,8 @@ impl PdClient {
         }
     }
 
-    /// Queries the servers of the microservice for the primary of the client's group. Those that
-    /// are not in the group do not know it.
+    /// Queries the servers of the microservice for the primary of the client's group. A server
+    /// outside the group does not know the primary.
     async fn find_primary(&self, call: &mut Call<'_>, servers: &[String]) -> Result<Allocator> {
         let mut last_error = no_primary("no server of the timestamp microservice is known");
         let full_timeout = call.config().pd.timeout;
@@ -279,7 +281,7 @@ impl PdClient {
             keyspace: Some(find_group_by_keyspace_id_request::Keyspace::KeyspaceId(
                 keyspace_id,
             )),
-            mod_revision: self.timestamps.revision(),
+            mod_revision: self.allocator_cache.revision(),
         };
 
         let command = Command::FindGroupByKeyspaceId(request);
@@ -292,7 +294,7 @@ impl PdClient {
             }
         };
         let (address, id) = primary(&reply)?;
-        self.timestamps.on_revision(reply.mod_revision);
+        self.allocator_cache.on_revision(reply.mod_revision);
         let url = self.discovery.with_scheme(address);
         Ok(Allocator::Primary(url, TsoGroup { id, keyspace_id }))
     }

@@ -22,11 +22,12 @@ const COMPARED_ENTRIES_MAX: i64 = 10_000;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MetadataChange {
-    /// The key. That of a configuration item begins with its path.
+    /// The key. The key of a configuration item begins with the item's path.
     pub key: Bytes,
     /// The new value; `None` if the entry was deleted.
     pub value: Option<Bytes>,
-    /// The value before; `None` if there was none, or if PD has compacted it.
+    /// The value before the change; `None` if the entry did not exist, or if PD has compacted the
+    /// old value.
     pub previous: Option<Bytes>,
     /// The revision of the change. A watch from the next revision continues after it.
     pub revision: i64,
@@ -155,8 +156,8 @@ impl WatchPosition for MetadataPosition {
                 return Ok(false);
             }
 
-            // PD's own read omits the revisions of the entries. This one is the later of the two,
-            // so it covers every revision that is skipped.
+            // PD's own read omits the revisions of the entries. The read from etcd comes after PD's
+            // read, so it covers every revision that is skipped.
             let (key, range_end) = bounds(&self.range);
             let read = Command::EtcdRange(EtcdRangeRequest { key, range_end });
             let entries = match pd.request(call, read).await {

@@ -82,7 +82,8 @@ impl<P: WatchPosition> Watcher<P> {
         let driver = self.driver.clone();
         let call_options = self.call_options.clone();
         let io = Io::unmeasured(&driver, LABEL);
-        // It backs off even without retries, or a caller that polls further would spin.
+        // The watch backs off even if retries are off. Otherwise a caller that polls further would
+        // spin.
         let mut call = Call::new(&io, &call_options, budget::LOCATE_MS).in_background();
         loop {
             self.has_failed = true;

@@ -6,7 +6,8 @@ use std::task::{Poll, Waker};
 
 use crate::base::Mutex;
 
-/// Admits users while fewer than `max` bytes are in use, so the last one may exceed that.
+/// Admits users while fewer than `max` bytes are in use, so the last user may take the total above
+/// `max`.
 #[derive(Debug)]
 pub(crate) struct ByteLimit {
     pub(crate) max: usize,
@@ -31,7 +32,7 @@ struct ByteWaiter {
 pub(crate) struct BytePermit<'a> {
     limit: &'a ByteLimit,
     bytes: usize,
-    /// Its number in the queue, if it has had to wait.
+    /// The permit's number in the queue, if the permit has had to wait.
     pub(crate) number: Option<u64>,
 }
 
@@ -84,7 +85,7 @@ impl Drop for BytePermit<'_> {
             None => state.used -= self.bytes,
         }
 
-        // Waiters are admitted here, so that one that is not polled does not block the queue.
+        // Waiters are admitted here, so that a waiter that is not polled does not block the queue.
         while state.used < self.limit.max
             && let Some((_, ByteWaiter { bytes, waker })) = state.waiting.pop_first()
         {

@@ -90,8 +90,8 @@ where
     boxed(outputs.map(|Ok(outputs)| outputs))
 }
 
-/// As [`join_all`], but an error drops the other futures. With more than 30 futures, it first waits
-/// for those before the one that has failed.
+/// As [`join_all`], but an error drops the other futures. With more than 30 futures, the error is
+/// returned only once the futures before the failed one have completed.
 pub(crate) fn try_join_all<'a, T: Send + 'a>(
     futures: impl IntoIterator<Item = impl Future<Output = Result<T>> + Send + 'a>,
 ) -> BoxFuture<'a, Result<Vec<T>>> {

@@ -143,7 +143,14 @@ where
     }
 }
 
-/// A reference to one load. A later load of the same key is another one.
+/// Whether the task of a load has ended.
+#[derive(PartialEq, Eq)]
+enum LoadProgress {
+    Running,
+    Done,
+}
+
+/// A reference to one load. A later load of the same key is not affected by this handle.
 struct LoadHandle<K: Ord, V> {
     loads: Arc<Loads<K, V>>,
     key: K,
@@ -151,9 +158,9 @@ struct LoadHandle<K: Ord, V> {
 }
 
 impl<K: Ord, V> LoadHandle<K, V> {
-    /// Changes the load if it is in flight, and ends it if it must not go on. `change` returns
-    /// whether it is done.
-    fn update(&self, change: impl FnOnce(&mut Load<V>) -> bool) {
+    /// Applies `change` to the load if the load is in flight. Removes a load that is done. Aborts a
+    /// load without waiters if its grace period is over, or if too many such loads run.
+    fn update(&self, change: impl FnOnce(&mut Load<V>) -> LoadProgress) {
         let mut guard = self.loads.table.lock();
         let table = &mut *guard;
         let load = table.running.get_mut(&self.key);
@@ -163,7 +170,7 @@ impl<K: Ord, V> LoadHandle<K, V> {
         if load.waiters == 0 {
             table.unattended -= 1;
         }
-        let is_done = change(load);
+        let is_done = change(load) == LoadProgress::Done;
         let may_be_unattended = !load.is_past_grace && table.unattended < self.loads.unattended_max;
         if !is_done && (load.waiters > 0 || may_be_unattended) {
             if load.waiters == 0 {
@@ -198,7 +205,7 @@ impl<K: Ord, V> RunningLoad<K, V> {
             io.sleep_until(until, Why::CallerDeadline).await;
             self.handle.update(|load| {
                 load.is_past_grace = true;
-                false
+                LoadProgress::Running
             });
             pending().await
         };
@@ -210,7 +217,7 @@ impl<K: Ord, V> RunningLoad<K, V> {
 
 impl<K: Ord, V> Drop for RunningLoad<K, V> {
     fn drop(&mut self) {
-        self.handle.update(|_| true);
+        self.handle.update(|_| LoadProgress::Done);
     }
 }
 
@@ -222,7 +229,7 @@ impl<K: Ord, V> Drop for LoadWaiter<K, V> {
     fn drop(&mut self) {
         self.handle.update(|load| {
             load.waiters -= 1;
-            false
+            LoadProgress::Running
         });
     }
 }

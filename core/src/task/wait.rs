@@ -11,7 +11,8 @@ use crate::base::{DeadlineExceeded, Error, Instant, Mutex, Result, Why};
 use crate::driver::Io;
 
 /// Runs work as an operation of its own and waits for its result: the work completes even if the
-/// caller is cancelled.
+/// caller is cancelled. When the wait ends, the caller takes over the work's [`Io::expect_wait`]
+/// mark.
 ///
 /// # Errors
 ///
@@ -61,6 +62,10 @@ pub(crate) async fn attached<V: Send + 'static>(
 
 /// Waits for a future until `deadline`, if there is one.
 ///
+/// If `waiting_for` is a wait behind other transactions or lock calls, this function also marks the
+/// call with [`Io::expect_wait`], and leaves the mark set. Such a wait can be long in a healthy
+/// cluster, so metrics do not count a timeout if the application drops the call.
+///
 /// # Errors
 ///
 /// [`Error::DeadlineExceeded`] with the reason `waiting_for`; [`Error::Closed`] if the driver was
@@ -71,7 +76,8 @@ pub(crate) async fn until<F: Future>(
     waiting_for: Why,
     future: F,
 ) -> Result<F::Output> {
-    if matches!(waiting_for, Why::Turn | Why::EarlierLockCall) {
+    let is_contention = matches!(waiting_for, Why::Turn | Why::EarlierLockCall);
+    if is_contention {
         io.expect_wait(true);
     }
     let Some(deadline) = deadline else {

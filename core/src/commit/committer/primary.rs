@@ -68,7 +68,7 @@ impl Committer {
             // No request is in flight. Unless one has failed, the region is being looked up.
             Err(_) => {
                 let late = call.deadline_exceeded(Why::Response, None);
-                return failed(late.or_last(|| self.input.cluster.pd.loss()));
+                return failed(late.or_last(|| self.input.cluster.pd.outage_cause()));
             }
         };
         let Some(error) = response.error else {

@@ -15,14 +15,16 @@ use crate::pd::PdClient;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BarrierInfo {
-    /// The name. This client appends `@` and the id of its keyspace, if it has one.
+    /// The name. A client in a keyspace appends `@` and the keyspace's id to the names of its
+    /// barriers.
     pub name: String,
     /// The timestamp that the safe point must not pass.
     pub at: Timestamp,
     /// The remaining time to live, in whole seconds; `None` if it never expires. PD lists an
-    /// expired barrier, with zero, until a round removes it.
+    /// expired barrier, with a time to live of zero, until a round of garbage collection removes
+    /// the barrier.
     pub ttl: Option<Duration>,
-    /// Whether it also applies to keyspaces with their own safe point.
+    /// Whether the barrier also applies to keyspaces with their own safe point.
     pub is_global: bool,
 }
 

@@ -116,7 +116,7 @@ impl PdClient {
                 separate.clear();
             }
         }
-        round::left_out(&separate, is_next_gen)
+        round::excluded_keyspaces(&separate, is_next_gen)
     }
 
     /// Makes snapshots below `target` invalid, or below the lowest barrier if that is lower. `held`
@@ -175,7 +175,7 @@ impl PdClient {
         let advanced = call
             .wait(Why::Response, async { advancing.await? })
             .await
-            .map_err(|error| error.or_last(|| self.loss()))??;
+            .map_err(|error| error.or_last(|| self.outage_cause()))??;
 
         // If the member was upgraded meanwhile, its cache has missed the write.
         match self.call_member(call, leader, request).await {
@@ -188,7 +188,7 @@ impl PdClient {
     }
 
     /// Lets TiKV remove the versions that are not visible at `target` or later. PD may refuse a
-    /// target above the transactions' safe point, or below the last.
+    /// target above the transactions' safe point, or below the current GC safe point.
     pub(crate) async fn advance_gc_safe_point(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -223,9 +223,9 @@ impl PdClient {
         }
     }
 
-    /// Creates a barrier, or changes the one with this name. Until it expires, the safe point stays
-    /// below `at`, as the commit of a transaction that began there requires; or at `at`, if it is
-    /// there already.
+    /// Creates a barrier, or changes the one with this name. Until the barrier expires, the safe
+    /// point stays below `at`, as the commit of a transaction that began at `at` requires. If the
+    /// safe point is at `at` already, it stays there.
     pub(crate) async fn set_gc_barrier(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -248,7 +248,8 @@ impl PdClient {
         at: Timestamp,
         ttl: Duration,
     ) -> Result<()> {
-        // A PD that has been upgraded meanwhile takes it for a barrier of the cluster.
+        // A PD that has been upgraded meanwhile takes the service safe point for a barrier of the
+        // cluster.
         if self.lacks_gc_state() && !self.gc_settings.has_own_gc() {
             let id = &self.barrier_id(name);
             let ttl = whole_seconds(ttl);
@@ -335,7 +336,7 @@ impl PdClient {
     /// PD keeps the barriers of all keyspaces that share the cluster's state in one namespace.
     fn barrier_id(&self, name: &str) -> String {
         match self.codec().keyspace() {
-            // PD refuses these two, also in a keyspace.
+            // PD refuses these two names, also in a keyspace.
             Some(id) if !["", GC_WORKER].contains(&name) => format!("{name}@{id}"),
             _ => name.to_owned(),
         }

@@ -22,7 +22,7 @@ pub(super) fn check_in_keyspace(name: &str, has_own_gc: bool, is_next_gen: bool)
 
 /// The ids of the keyspaces that a round of the cluster leaves out. `separate` are those with their
 /// own state.
-pub(super) fn left_out(separate: &[KeyspaceMeta], is_next_gen: bool) -> Result<Vec<u32>> {
+pub(super) fn excluded_keyspaces(separate: &[KeyspaceMeta], is_next_gen: bool) -> Result<Vec<u32>> {
     if is_next_gen {
         return Ok(separate.iter().filter_map(keyspace_id).collect());
     }
@@ -62,7 +62,7 @@ mod tests {
             };
             let separate: Vec<_> = states.iter().zip(1..).map(meta).collect();
             assert_eq!(
-                left_out(&separate, is_next_gen).ok(),
+                excluded_keyspaces(&separate, is_next_gen).ok(),
                 expected,
                 "{states:?}"
             );

@@ -104,7 +104,7 @@ impl ServiceSafePoints<'_> {
         let known = self.pd.gc_settings.effective_safe_point(saved);
         let mut old = known;
         if saved < new.max(known) {
-            old = old.max(self.save(call, new.max(known)).await?);
+            old = old.max(self.save_txn_safe_point(call, new.max(known)).await?);
         }
         if known > target {
             let message =
@@ -115,7 +115,7 @@ impl ServiceSafePoints<'_> {
         Ok(Advanced { old, new, blocker })
     }
 
-    /// Advances the GC safe point, unless the transactions' safe point is below it by now.
+    /// Advances the GC safe point, unless the transactions' safe point is below `target` by now.
     pub(super) async fn advance_gc_safe_point(
         &self,
         call: &mut Call<'_>,
@@ -157,7 +157,7 @@ impl ServiceSafePoints<'_> {
             .await
     }
 
-    /// Checks that a barrier holds: PD reports success for one that is too late, and stores
+    /// Checks that a barrier holds: PD reports success for a barrier that is too late, and stores
     /// nothing. `lowest` is the lowest service safe point after the request for a barrier just
     /// below `at`.
     async fn confirm_barrier(
@@ -179,7 +179,7 @@ impl ServiceSafePoints<'_> {
                 return Err(too_old(exact.min_safe_point.into()));
             }
         }
-        // A collector that keeps no service safe point may have passed it meanwhile.
+        // A collector that keeps no service safe point may have passed the barrier meanwhile.
         let safe_point = self.state(call).await?.txn_safe_point;
         if safe_point > at {
             self.delete_barrier(call, id).await?;
@@ -227,7 +227,11 @@ impl ServiceSafePoints<'_> {
 
     /// Writes the transactions' safe point, and returns the one before. `Put` can't compare, so a
     /// higher value of another collector is written back.
-    async fn save(&self, call: &mut Call<'_>, safe_point: Timestamp) -> Result<Timestamp> {
+    async fn save_txn_safe_point(
+        &self,
+        call: &mut Call<'_>,
+        safe_point: Timestamp,
+    ) -> Result<Timestamp> {
         let mut written = safe_point;
         let mut before = Timestamp::ZERO;
         for _ in 0..WRITES_MAX {

@@ -7,9 +7,9 @@ use crate::base::Timestamp;
 /// The two safe points.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct GcState {
-    /// Snapshots below it are no longer valid. Never below `gc_safe_point`.
+    /// Snapshots below this timestamp are no longer valid. Never below `gc_safe_point`.
     pub(crate) txn_safe_point: Timestamp,
-    /// TiKV may remove the versions that are not visible at it.
+    /// TiKV may remove the versions that are not visible at this timestamp.
     pub(crate) gc_safe_point: Timestamp,
 }
 
@@ -44,7 +44,7 @@ impl From<pdpb::GetGcStateResponse> for GcState {
 pub(crate) struct Advanced {
     pub(crate) old: Timestamp,
     pub(crate) new: Timestamp,
-    /// PD's description of what keeps it below the target; empty if nothing does.
+    /// PD's description of what keeps the safe point below the target; empty if nothing does.
     pub(crate) blocker: String,
 }
 
