@@ -52,8 +52,8 @@ impl StreamActivity {
         if rows_of(message).any(|row| row.r#type() == LogType::Initialized) {
             self.scanned_at = now;
         }
-        let of_rows = rows_of(message).map(|row| row.start_ts.max(row.commit_ts));
-        let all = of_rows.chain(message.resolved_ts.as_ref().map(|it| it.ts));
+        let row_timestamps = rows_of(message).map(|row| row.start_ts.max(row.commit_ts));
+        let all = row_timestamps.chain(message.resolved_ts.as_ref().map(|it| it.ts));
         self.newest = all.map(Timestamp::from).fold(self.newest, Ord::max);
     }
 

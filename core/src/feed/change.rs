@@ -19,7 +19,7 @@ pub struct Change {
     pub old_value: Option<Value>,
     /// The start timestamp, which identifies the transaction.
     pub start_ts: Timestamp,
-    /// The commit timestamp. Several transactions can share one.
+    /// The commit timestamp. Several transactions can have the same commit timestamp.
     pub commit_ts: Timestamp,
 }
 
@@ -27,11 +27,12 @@ pub struct Change {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ChangeBatch {
-    /// The changes, ordered by commit timestamp, start timestamp and key. It can be empty.
+    /// The changes, ordered by commit timestamp, start timestamp and key. The list can be empty.
     pub changes: Vec<Change>,
     /// The timestamp [`after`](crate::WatchRange::after) which a feed resumes, once these changes
-    /// are applied. It is above the previous one. Save it together with the effect of the changes:
-    /// with `as_u64` and `from`, or `to_string` and `parse`.
+    /// are applied. Each checkpoint is above the previous checkpoint. Save the checkpoint together
+    /// with the effect of the changes. To convert it, use `as_u64` and `from`, or `to_string` and
+    /// `parse`.
     pub checkpoint: Timestamp,
 }
 

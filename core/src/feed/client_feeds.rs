@@ -67,7 +67,8 @@ impl<T: Copy + Ord> RecentItems<T> {
         items.all.contains(&item)
     }
 
-    /// Returns whether the item is new. Otherwise it keeps its time of expiry.
+    /// Adds an item, and returns whether it is new. An item that is present already keeps its time
+    /// of expiry.
     pub(super) fn insert(&self, item: T, now: Instant) -> bool {
         let mut items = self.items.lock();
         items.expire(now);

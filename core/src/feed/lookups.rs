@@ -31,6 +31,13 @@ const CONCURRENCY: usize = 128;
 /// The number of keys of a region that are checked for raw data.
 const RAW_SAMPLE: u32 = 16;
 
+/// The side of a region's cached start on which keys are checked for raw data.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SampleSide {
+    FromStart,
+    BelowStart,
+}
+
 /// The access of one feed to its cluster.
 pub(crate) struct FeedLookups {
     /// A handle with the options of background work, not those of the caller.
@@ -88,8 +95,9 @@ impl FeedLookups {
         Ok((start, leaders))
     }
 
-    /// Returns a new timestamp, if it is from the clock that the stores resolve by. Otherwise
-    /// commits could fall below a resolved timestamp.
+    /// Checks that the client may use the stores, and returns a new timestamp. Fails if the
+    /// timestamp is not from the clock that the stores resolve by, because commits could fall below
+    /// a resolved timestamp.
     pub(super) async fn check_keyspace(&self, call: &mut Call<'_>) -> Result<Timestamp> {
         let cluster = &self.handle.cluster;
         cluster.pd.check_access(call).await?;
@@ -97,8 +105,8 @@ impl FeedLookups {
         self.check_clock().map(|()| now)
     }
 
-    /// As [`check_keyspace`](Self::check_keyspace), with the requests of another feed if that has
-    /// just made them.
+    /// As [`check_keyspace`](Self::check_keyspace), but relies on the requests of another feed if
+    /// that feed has just made the check.
     pub(super) async fn recheck_keyspace(&self, call: &mut Call<'_>) -> Result<()> {
         if self.feeds.keyspace_checks.insert((), call.now()) {
             return self.check_keyspace(call).await.map(drop);
@@ -276,22 +284,24 @@ impl FeedLookups {
     /// that the next leader does not crash, too.
     async fn check_raw_data(&self, call: &mut Call<'_>, key: &Key) -> Result<()> {
         if !self.scope.has_keyspace() {
-            self.check_raw_keys(call, key, false).await?;
+            self.check_raw_keys(call, key, SampleSide::FromStart)
+                .await?;
             // The cache has rounded the region's start up to a valid encoding. If raw data has
             // split the region, its first keys are below that.
-            self.check_raw_keys(call, key, true).await?;
+            self.check_raw_keys(call, key, SampleSide::BelowStart)
+                .await?;
         }
         Ok(())
     }
 
-    async fn check_raw_keys(&self, call: &mut Call<'_>, key: &Key, reverse: bool) -> Result<()> {
+    async fn check_raw_keys(&self, call: &mut Call<'_>, key: &Key, side: SampleSide) -> Result<()> {
         let cluster = &self.handle.cluster;
         let request = |region: &CachedRegion| RawScanRequest {
             // Also an empty start is encoded: the region may begin at that encoding.
             start_key: cluster.regions.codec().encode_key(region.start()),
             limit: RAW_SAMPLE,
             key_only: true,
-            reverse,
+            reverse: side == SampleSide::BelowStart,
             ..Default::default()
         };
         let options = to_leader();

@@ -8,7 +8,8 @@ use crate::base::Timestamp;
 
 /// The number of rounds without a lock after which the next remedy is due.
 const ROUNDS_BEFORE_REMEDY: u32 = 2;
-/// The same after a search, which needs some rounds to record the rollbacks.
+/// Replaces [`ROUNDS_BEFORE_REMEDY`] after a search, which needs some rounds to record the
+/// rollbacks.
 const ROUNDS_AFTER_SEARCH: u32 = 4;
 
 /// Each remedy registers the piece again, and includes those before it.
@@ -51,7 +52,7 @@ impl RemedyHistory {
     }
 
     /// The commit timestamp that a scan has to search for.
-    pub(super) fn searched(&self) -> Option<Timestamp> {
+    pub(super) fn searched_ts(&self) -> Option<Timestamp> {
         (self.count > 1).then_some(self.last_resolved)
     }
 
@@ -66,35 +67,36 @@ impl RemedyHistory {
 
     /// The rounds without a lock after which the next remedy is due.
     pub(super) fn rounds_needed(&self, resolved: Timestamp) -> u32 {
-        if self.searched() == Some(resolved) {
+        if self.searched_ts() == Some(resolved) {
             ROUNDS_AFTER_SEARCH
         } else {
             ROUNDS_BEFORE_REMEDY
         }
     }
 
-    /// Records the next remedy. `version` is that of the region, if it may be split.
+    /// Chooses and records the next remedy. `splittable_version` is the version of the region, or
+    /// `None` if the region must not be split.
     pub(super) fn next(
         &mut self,
         resolved: Timestamp,
-        version: Option<u64>,
+        splittable_version: Option<u64>,
         now: Timestamp,
     ) -> LockRemedy {
         self.count += 1;
         self.last_failures = self.failures(resolved) + 1;
         self.last_resolved = resolved;
 
-        match (self.count, version) {
+        match (self.count, splittable_version) {
             (1, _) => {
                 self.began_at = now;
                 LockRemedy::Register
             }
             // If a split has not helped, no missing lock is the cause.
-            (3.., Some(version))
-                if self.split_resolved != resolved || self.split_version == version =>
+            (3.., Some(splittable_version))
+                if self.split_resolved != resolved || self.split_version == splittable_version =>
             {
                 self.split_resolved = resolved;
-                self.split_version = version;
+                self.split_version = splittable_version;
                 LockRemedy::Split
             }
             _ => LockRemedy::Search,
@@ -110,7 +112,7 @@ mod tests {
     #[test]
     fn remedies_escalate_and_a_split_that_has_not_helped_is_not_repeated() {
         let mut history = RemedyHistory::default();
-        for (resolved, version, expected, rule) in [
+        for (resolved, splittable_version, expected, rule) in [
             (10, Some(1), Register, "the cheapest is first"),
             (10, Some(1), Search, "it changes nothing in the cluster"),
             (10, None, Search, "splits are off"),
@@ -127,7 +129,7 @@ mod tests {
         ] {
             history.on_resolved(resolved.into());
             assert_eq!(
-                history.next(resolved.into(), version, 50.into()),
+                history.next(resolved.into(), splittable_version, 50.into()),
                 expected,
                 "{rule}"
             );

@@ -6,9 +6,9 @@
 //! all pieces is the feed's checkpoint. A feed's registrations at one store share a gRPC *stream*.
 //!
 //! A scan is not in commit order, so a backlog can't be delivered as it arrives. When memory is
-//! full, the feed writes changes to disk. If it has none, or that is full too, it keeps only the
-//! changes up to a *horizon*. Once it has them all, and the application has taken them, it begins a
-//! new *pass* with new registrations.
+//! full, the feed writes changes to disk. If the feed has no disk, or the disk is full too, the
+//! feed keeps only the changes up to a *horizon*. Once all these changes have arrived, and the
+//! application has taken them, the feed begins a new *pass* with new registrations.
 //!
 //! | file | holds |
 //! |---|---|

@@ -10,7 +10,7 @@ use crate::plant;
 #[derive(Debug)]
 pub(super) struct Piece<S> {
     range: KeyRange,
-    /// All its changes up to this timestamp have arrived.
+    /// All changes of the piece up to this timestamp have arrived.
     resolved: Timestamp,
     pub(super) state: S,
 }
@@ -28,7 +28,8 @@ impl<S> Piece<S> {
 /// The pieces of a range, by their start keys. There are none between two passes.
 #[derive(Debug)]
 pub(super) struct Pieces<S> {
-    /// Boxed, since a node has room for eleven, and many feeds have only one.
+    /// Boxed, since a node of the map has room for eleven pieces, and many feeds have only one
+    /// piece.
     by_start: BTreeMap<Key, Box<Piece<S>>>,
     /// The number of pieces with each resolved timestamp.
     counts: BTreeMap<Timestamp, usize>,

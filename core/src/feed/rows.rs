@@ -31,7 +31,7 @@ pub(super) enum ScanPhase {
     Scanning,
     /// Waits for the check that GC has removed nothing from the scan.
     Checking,
-    /// Its resolved timestamps count.
+    /// The registration's resolved timestamps advance its piece.
     Live,
 }
 
@@ -85,8 +85,8 @@ struct LockEntry {
     end: Option<LockEnd>,
 }
 
-/// The end of a lock. Of two, the greater one applies: a rollback record can follow the commit of
-/// the same lock.
+/// The end of a lock. If a lock has two ends, the greater end applies: a rollback record can follow
+/// the commit of the same lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum LockEnd {
     Rollback,
@@ -112,7 +112,7 @@ impl LockEntry {
 }
 
 impl RowMatcher {
-    pub(super) fn new(range: KeyRange, from: Timestamp, searched: Option<Timestamp>) -> Self {
+    pub(super) fn new(range: KeyRange, from: Timestamp, searched_ts: Option<Timestamp>) -> Self {
         RowMatcher {
             range,
             from,
@@ -120,7 +120,7 @@ impl RowMatcher {
             resolved: Timestamp::ZERO,
             entries: BTreeMap::new(),
             has_dropped: false,
-            search: searched.map(|start_ts| KeySearch {
+            search: searched_ts.map(|start_ts| KeySearch {
                 start_ts,
                 keys: BTreeSet::new(),
             }),
@@ -272,7 +272,8 @@ impl RowMatcher {
         }
     }
 
-    /// Holds the change of an entry that is removed, if it has a commit.
+    /// Holds the change of an entry that is removed, if it has a commit. If the value is not known,
+    /// lowers the horizon below the commit instead.
     fn finish(&self, lock: LockId, entry: LockEntry, held: &mut HeldChanges) {
         if let Some(LockEnd::Commit(commit_ts)) = entry.end
             && self.is_wanted(commit_ts, held)
@@ -284,8 +285,10 @@ impl RowMatcher {
         }
     }
 
+    /// Keeps an entry, and counts its memory. Drops the entry instead if memory is tight, or if its
+    /// commit can only be above the horizon.
     fn insert(&mut self, lock: LockId, entry: LockEntry, held: &mut HeldChanges) {
-        if held.is_crowded {
+        if held.is_memory_tight {
             self.discard(lock, entry.end, held);
         } else if lock.start_ts < held.horizon() {
             held.prewrite_bytes += entry.bytes(&lock.key);

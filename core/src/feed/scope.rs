@@ -73,7 +73,8 @@ impl FeedScope {
         !self.has_keyspace() && !range.intersect(&raw).is_empty()
     }
 
-    /// The part of the range in a region. Without one, a registration would crash the store.
+    /// The part of the range in a region. If the region has no part of the range, a registration
+    /// would crash the store.
     pub(super) fn piece_in(&self, leader: &RegionLeader) -> Option<KeyRange> {
         let piece = self.range.intersect(&leader.range);
         (!piece.is_empty()).then_some(piece)

@@ -1,8 +1,9 @@
 //! One stream to a store for all feeds of a client.
 //!
-//! Each feed has a [`Subscription`], which it uses like a stream of its own. Its number is the
-//! upper half of its request ids. A task reads the stream, and passes each message to its feed. It
-//! stops while too much is unread, so a feed that may stop reading must have a dedicated stream.
+//! Each feed has a [`Subscription`], which it uses like a stream of its own. The subscription's
+//! number is the upper half of the feed's request ids. A task reads the stream, and passes each
+//! message to its feed. The task stops while too much is unread, so a feed that may stop reading
+//! must have a dedicated stream.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
@@ -31,8 +32,8 @@ const UNREAD_BYTES_MAX: usize = 1 << 20;
 const OVERHEAD_BYTES: usize = 256;
 /// A stream that has been silent for this time may be dead, and gets no more feeds.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// The age of its messages from which a stream is behind. With API v2, they are up to 4 s old
-/// anyway.
+/// A stream is behind if its newest message is older than this. With API v2, messages are up to 4 s
+/// old anyway.
 const BEHIND_MS: u64 = 5_000;
 /// The messages after which the reading task lets other tasks run.
 const MESSAGES_PER_POLL: usize = 64;
@@ -348,7 +349,8 @@ impl Subscription<'_> {
         is_delayed
     }
 
-    /// Keeps other feeds from joining the stream. Returns `false` if it has some already.
+    /// Keeps other feeds from joining the stream. Returns `false` if other feeds have joined
+    /// already.
     pub(super) fn make_dedicated(&self) -> bool {
         let mut state = self.stream.state.lock();
         let is_alone = state.inboxes.len() == 1;

@@ -11,8 +11,8 @@ use crate::driver::Endpoint;
 /// The most registrations that have not finished their scan. A store runs six scans at a time, for
 /// all its subscribers.
 const SCANS_MAX: usize = 8;
-/// The same for a feed with a disk, whose scans can wait for the disk. It leaves room for other
-/// subscribers.
+/// Replaces [`SCANS_MAX`] for a feed with a disk, whose scans can wait for the disk. The lower
+/// limit leaves room for other subscribers.
 const SCANS_MAX_WITH_DISK: usize = 3;
 /// The request ids from this one on are each used once. All fit 32 bits.
 const UNIQUE_IDS: u64 = 1 << 31;
@@ -42,8 +42,8 @@ pub(super) struct StoreStream {
     /// The start time of each registration that has not finished its scan.
     scanning: BTreeMap<RegistrationId, Instant>,
     /// The number of registrations of each region so far, which is its last request id. A store
-    /// batches resolved timestamps by request id, so most regions should have the same.
-    counts: BTreeMap<u64, u64>,
+    /// batches resolved timestamps by request id, so most regions should have the same request id.
+    registration_counts: BTreeMap<u64, u64>,
     unique_count: u64,
     /// The stream's activity as of the last tick.
     pub(super) activity: StreamActivity,
@@ -60,7 +60,7 @@ impl StoreStream {
             queued: BTreeSet::new(),
             registered: BTreeMap::new(),
             scanning: BTreeMap::new(),
-            counts: BTreeMap::new(),
+            registration_counts: BTreeMap::new(),
             unique_count: 0,
             activity: StreamActivity::new(now),
             is_resolving: false,
@@ -85,8 +85,8 @@ impl StoreStream {
         self.queued.pop_first()
     }
 
-    /// Records a registration, and returns its request id. With a unique one, its resolved
-    /// timestamp does not depend on other regions.
+    /// Records a registration, and returns its request id. If the request id is unique, the
+    /// registration's resolved timestamp does not depend on other regions.
     pub(super) fn register(
         &mut self,
         region: u64,
@@ -97,7 +97,7 @@ impl StoreStream {
         let (count, first) = if is_unique {
             (&mut self.unique_count, UNIQUE_IDS)
         } else {
-            (self.counts.entry(region).or_default(), 0)
+            (self.registration_counts.entry(region).or_default(), 0)
         };
         *count += 1;
         let request_id = first + *count % UNIQUE_IDS;

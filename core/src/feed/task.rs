@@ -28,11 +28,12 @@ use crate::driver::{Endpoint, Io, SpillFile};
 use crate::task::sleep;
 use crate::telemetry::metrics::{FeedMeasure, Measure};
 
-/// The most feeds of a client that have dedicated streams because they may use a disk. Further ones
-/// leave the shared streams once they do, and repeat the scans that are running then.
+/// The most feeds of a client that have dedicated streams because they may use a disk. Further
+/// feeds leave the shared streams once they begin to use their disks, and repeat the scans that are
+/// running then.
 const DEDICATED_FEEDS_MAX: usize = 16;
-/// The least time between two moves to a new stream of a store. They do not help if the link is too
-/// slow even for the quiet feeds.
+/// The least time between two moves to a new stream of a store. Moves do not help if the link is
+/// too slow even for the quiet feeds.
 const MOVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The machine of a feed, which its task and the application share.
@@ -154,7 +155,7 @@ struct FeedTask<'a> {
     streams: BTreeMap<u64, Subscription<'a>>,
     /// The moves within the last [`MOVE_INTERVAL`].
     recent_moves: Vec<StreamMove>,
-    /// Set if all its streams are dedicated.
+    /// Set if all streams of the feed are dedicated.
     dedicated: Option<Counted>,
     /// The running jobs. Each passes its result to the machine.
     jobs: FuturesUnordered<BoxFuture<'a, ()>>,
@@ -185,7 +186,7 @@ impl<'a> FeedTask<'a> {
             has_worked |= self.perform_steps();
             has_worked |= self.leave_if_shared(store);
             if !has_backpressure {
-                has_worked |= self.read(store, cx);
+                has_worked |= self.read_message(store, cx);
             }
         }
 
@@ -211,7 +212,8 @@ impl<'a> FeedTask<'a> {
         self.shared.state.lock().machine.disk_use()
     }
 
-    /// Leaves a stream with other feeds if this one uses its disk. Returns whether it has.
+    /// If the feed uses its disk, makes its stream to a store dedicated, or leaves the stream if
+    /// other feeds share it. Returns whether the feed has left the stream.
     fn leave_if_shared(&mut self, store: u64) -> bool {
         if self.disk_use() == DiskUse::Idle {
             return false;
@@ -221,7 +223,7 @@ impl<'a> FeedTask<'a> {
         };
         let must_leave = !stream.make_dedicated();
         if must_leave {
-            self.leave(store);
+            self.leave_stream(store);
         }
         must_leave
     }
@@ -242,17 +244,18 @@ impl<'a> FeedTask<'a> {
 
         for store in crowded {
             self.recent_moves.push(StreamMove { store, at: now });
-            self.leave(store);
+            self.leave_stream(store);
         }
     }
 
-    fn leave(&mut self, store: u64) {
+    fn leave_stream(&mut self, store: u64) {
         self.streams.remove(&store);
         self.shared.update(|machine| machine.on_stream_left(store));
     }
 
-    /// Returns whether the stream had a message, or has ended.
-    fn read(&mut self, store: u64, cx: &Context<'_>) -> bool {
+    /// Passes the next message of a stream, or its end, to the machine. Returns whether the stream
+    /// had a message, or has ended.
+    fn read_message(&mut self, store: u64, cx: &Context<'_>) -> bool {
         let polled = self
             .streams
             .get_mut(&store)
@@ -271,7 +274,8 @@ impl<'a> FeedTask<'a> {
         true
     }
 
-    /// Passes the time to the machine, and its state to the metrics. Returns whether that was due.
+    /// If a tick is due, passes the time to the machine, leaves crowded streams, and updates the
+    /// metrics. Ends the feed if the driver is closed. Returns whether a tick was due.
     fn poll_tick(&mut self, cx: &mut Context<'_>) -> bool {
         let Poll::Ready(slept) = self.next_tick.poll_unpin(cx) else {
             return false;
@@ -309,7 +313,8 @@ impl<'a> FeedTask<'a> {
         true
     }
 
-    /// Returns whether a job of the disk has begun or ended.
+    /// Polls the running disk job, and starts the next job after it. Drops the file while the feed
+    /// needs none. Returns whether a job has begun or ended.
     fn poll_disk(&mut self, cx: &mut Context<'_>) -> bool {
         let has_ended = match self.disk_job.as_mut().map(|job| job.poll_unpin(cx)) {
             Some(Poll::Pending) => return false,

@@ -184,7 +184,7 @@ pub(super) fn on_error_event(
             "its `cdc.sink-memory-quota` is used up",
         )
     } else {
-        // A store also sends it for every error without a field of its own.
+        // A store also sends `region_not_found` for every error without a field of its own.
         (FeedCause::RegionNotFound, "")
     };
     Ok(Interruption::at(leader, cause, message))

@@ -13,8 +13,9 @@ use crate::base::invariants::CheckInterval;
 use crate::base::{Error, Timestamp};
 use crate::plant;
 
-/// A batch ends with the commit timestamp that takes it to this size. The feed fills its memory
-/// again while the application has the batch, so a large one would double the bound.
+/// A batch ends with the commit timestamp that takes the batch to this size. The feed fills its
+/// memory again while the application has the batch, so a large batch would double the bound on
+/// memory.
 const BATCH_BYTES: usize = 4 << 20;
 /// The most memory that is freed at a time by writing to disk. The encoding of two such portions
 /// can be in memory beside the limit.
@@ -24,7 +25,7 @@ const PORTION_BYTES_MAX: usize = 16 << 20;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FeedLimits {
     pub(crate) memory: usize,
-    /// The memory while the changes of one commit timestamp need more.
+    /// The memory limit that applies while the changes of one commit timestamp exceed `memory`.
     pub(crate) commit: usize,
     pub(crate) disk: Option<u64>,
 }
@@ -57,7 +58,7 @@ pub(super) struct HeldChanges {
     horizon: Timestamp,
     /// Whether changes that must stay take more than half of the limit. No prewrite is then kept,
     /// since each would soon need memory to be freed.
-    pub(super) is_crowded: bool,
+    pub(super) is_memory_tight: bool,
     /// A commit timestamp whose changes alone exceed their limit.
     too_large: Option<Timestamp>,
     checks: CheckInterval,
@@ -76,7 +77,7 @@ impl HeldChanges {
             taken: start,
             complete: start,
             horizon: Timestamp::MAX,
-            is_crowded: false,
+            is_memory_tight: false,
             too_large: None,
             checks: CheckInterval::default(),
         }
@@ -110,7 +111,7 @@ impl HeldChanges {
     }
 
     pub(super) fn has_batch(&self) -> bool {
-        self.taken < self.ready()
+        self.taken < self.deliverable_ts()
     }
 
     fn first_on_disk(&self) -> Option<Timestamp> {
@@ -122,7 +123,7 @@ impl HeldChanges {
     }
 
     /// The timestamp up to which all changes are in memory or taken.
-    fn ready(&self) -> Timestamp {
+    fn deliverable_ts(&self) -> Timestamp {
         self.first_on_disk()
             .map_or(self.complete, |first| self.complete.min(first.previous()))
     }
@@ -145,10 +146,11 @@ impl HeldChanges {
         self.total_bytes().saturating_sub(self.max_bytes / 2)
     }
 
-    /// The bytes of prewrites to drop before [`shrink`](Self::shrink). Their commits cause another
-    /// pass, so they stay while they take half of the limit at most, and changes can go to disk.
+    /// The bytes of prewrites to drop before [`shrink`](Self::shrink). The commit of a dropped
+    /// prewrite causes another pass. So if changes can go to disk instead, prewrites stay as long
+    /// as they take at most half of the limit.
     pub(super) fn prewrite_excess(&self) -> usize {
-        if !self.can_spill() || self.is_crowded {
+        if !self.can_spill() || self.is_memory_tight {
             self.excess().min(self.prewrite_bytes)
         } else if self.prewrite_bytes > self.max_bytes / 2 {
             self.prewrite_bytes - self.max_bytes / 4
@@ -215,7 +217,7 @@ impl HeldChanges {
                 self.on_large_commit(lowest);
             }
         }
-        self.is_crowded |= self.is_over_limit() || (!can_spill && self.excess() > 0);
+        self.is_memory_tight |= self.is_over_limit() || (!can_spill && self.excess() > 0);
         self.after_change();
     }
 
@@ -257,7 +259,8 @@ impl HeldChanges {
         }
     }
 
-    /// Raises the limit for the newest commit in memory, which exceeds it, or drops that commit.
+    /// Handles the newest commit in memory, which exceeds the memory limit. If it is the only
+    /// commit in memory and fits `limits.commit`, raises the limit. Otherwise drops the commit.
     fn on_large_commit(&mut self, commit_ts: Timestamp) {
         let bytes_before = self.bytes;
         if self.first_in_memory() == Some(commit_ts) && bytes_before <= self.limits.commit {
@@ -270,8 +273,11 @@ impl HeldChanges {
         }
     }
 
+    /// The next transfers for the disk. If the file is full, also lowers the horizon.
     pub(super) fn next_disk_job(&mut self) -> Option<DiskJob> {
-        let has_changes = self.first_in_memory().is_some_and(|it| it <= self.ready());
+        let has_changes = self
+            .first_in_memory()
+            .is_some_and(|it| it <= self.deliverable_ts());
         // Reading ahead must not cause writes.
         let room = has_changes.then(|| (self.max_bytes / 2).saturating_sub(self.total_bytes()));
         let job = self.disk.as_mut()?.next_job(self.complete, room);
@@ -288,6 +294,7 @@ impl HeldChanges {
         }
     }
 
+    /// Lowers the horizon below the first chunk that the disk has lost, if there is one.
     fn exclude_lost(&mut self) {
         if let Some(lost) = self.disk.as_mut().and_then(|disk| disk.lost_from.take()) {
             self.exclude_from(lost);
@@ -305,7 +312,7 @@ impl HeldChanges {
     /// Begins a pass, after `complete` has reached the horizon.
     pub(super) fn lift_horizon(&mut self) {
         self.horizon = Timestamp::MAX;
-        self.is_crowded = false;
+        self.is_memory_tight = false;
         self.after_change();
     }
 
@@ -324,7 +331,7 @@ impl HeldChanges {
         }
 
         let mut changes = Vec::new();
-        let mut checkpoint = self.ready();
+        let mut checkpoint = self.deliverable_ts();
         let bytes_before = self.bytes;
         while let Some(first) = self.changes.first_entry()
             && first.key().commit_ts <= checkpoint
@@ -346,7 +353,7 @@ impl HeldChanges {
 
         self.taken = checkpoint;
         self.max_bytes = self.limits.memory.max(self.total_bytes());
-        self.is_crowded &= self.excess() > 0;
+        self.is_memory_tight &= self.excess() > 0;
         self.after_change();
         Some(ChangeBatch {
             changes,

@@ -62,6 +62,8 @@ impl FeedMachine {
         self.after_disk_change();
     }
 
+    /// Counts a tick at which the feed waits for its disk. At [`BACKPRESSURE_TICKS_MAX`], lowers
+    /// the horizon to the present.
     pub(super) fn on_backpressure_tick(&mut self) {
         self.backpressure_ticks += 1;
         if self.backpressure_ticks == BACKPRESSURE_TICKS_MAX {
@@ -70,6 +72,8 @@ impl FeedMachine {
         }
     }
 
+    /// Reports a new problem of the disk and schedules the disk's retry. Then raises the
+    /// checkpoint, and begins the next pass if that is due.
     fn after_disk_change(&mut self) {
         if let Some(problem) = self.held.disk.as_mut().and_then(|disk| disk.problem.take())
             && let Some(folder) = &self.scope.spill_folder

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::planted;
 use super::state::{
     FeedStep, LocateJob, LockFindings, PieceFailures, PieceStage, PieceState, Preparation,
-    Registration, ReportTimes, ResolvedMark,
+    Registration, ReportTimes, ResolvedMark, RoundSchedule,
 };
 use crate::backoff::{Backoffer, budget};
 use crate::base::{Error, Instant, Key, KeyRange, Random, Result, Timestamp};
@@ -42,8 +42,8 @@ pub(crate) struct FeedMachine {
     pub(super) reports: ReportTimes,
     /// The result of the last round of lock resolution.
     pub(super) locks: Option<LockFindings>,
-    /// The time from which locks are resolved again; far in the future during a round.
-    pub(super) next_round: Instant,
+    /// Whether a round of lock resolution is running, or when the next round is due.
+    pub(super) lock_round: RoundSchedule,
     /// The number of times that scans were given up since the last progress.
     pub(super) slow_scans: u32,
     /// The ticks of this pass at which the feed was waiting for its disk.
@@ -106,7 +106,7 @@ impl FeedMachine {
             backpressure_ticks: 0,
             disk_retry_at: None,
             present: start,
-            next_round: now,
+            lock_round: RoundSchedule::DueAt(now),
             slow_scans: 0,
             now,
             last_serial: 0,
@@ -209,7 +209,7 @@ impl FeedMachine {
         self.pieces = Pieces::whole(self.scope.range.clone(), from, state);
         self.phase = FeedPhase::Reading { from };
         self.advanced_at = self.now;
-        self.next_round = self.now;
+        self.lock_round = RoundSchedule::DueAt(self.now);
         self.locks = None;
         self.backpressure_ticks = 0;
 
@@ -324,7 +324,9 @@ impl FeedMachine {
             .collect()
     }
 
-    /// Makes a region's part of the range one piece, and queues its registration.
+    /// Makes a region's part of the range one piece, and queues its registration. Ends the
+    /// registrations of older regions that overlap the piece, and drops the store's stream if the
+    /// store has a new address.
     fn assign(&mut self, leader: RegionLeader) {
         plant!(planted::register_beside(
             &self.scope,
@@ -384,7 +386,7 @@ impl FeedMachine {
                 stream.register(leader.region.id, start, remedies.has_begun(), self.now);
             // The search for a missing lock needs the commits at the lock's start timestamp.
             let scan_from = remedies
-                .searched()
+                .searched_ts()
                 .map_or(from, |ts| from.min(ts.previous()));
             let request = self.scope.register(leader.region, request_id, scan_from);
             self.steps.extend([
@@ -397,9 +399,9 @@ impl FeedMachine {
                 serial: self.last_serial,
                 leader,
                 request_id,
-                rows: RowMatcher::new(piece.range().clone(), from, remedies.searched()),
+                rows: RowMatcher::new(piece.range().clone(), from, remedies.searched_ts()),
                 last_message_at: self.now,
-                left_out: Duration::ZERO,
+                omitted_for: Duration::ZERO,
                 has_rows: false,
                 unexplained: Default::default(),
             }));
@@ -418,8 +420,9 @@ impl FeedMachine {
         }
     }
 
-    /// Ends the registration of a piece, and locates it again after a backoff. It keeps its
-    /// resolved timestamp and its held changes.
+    /// Ends the registration of a piece, and locates it again after a backoff. The piece keeps its
+    /// resolved timestamp and its held changes. If the backoff budget is used up, the application
+    /// gets the error, and the piece gets a new budget.
     pub(super) fn retry(
         &mut self,
         start: &Key,

@@ -153,6 +153,8 @@ impl FeedMachine {
         Ok(())
     }
 
+    /// Drops prewrites, and spills or drops changes, until the memory is within its limit. This can
+    /// lower the horizon.
     pub(super) fn free_memory(&mut self) {
         while self.held.is_over_limit() {
             if self.held.prewrite_excess() > 0 {

@@ -198,13 +198,13 @@ impl FeedMachine {
 fn diagnose_unregistered(piece: &Piece<PieceState>) -> Diagnosis {
     use FeedCause::{Congested, ServerIsBusy, Silence, Stall, StreamEnded};
     let error = piece.state.failures.backoff.last_cause();
-    let is_of_store = error.is_some_and(is_store_unreachable);
+    let is_store_failure = error.is_some_and(is_store_unreachable);
     let error = error.map_or("its leader is not found".to_owned(), Error::to_string);
     let (cause, remedy) = match piece.state.cause {
         StreamEnded | Congested | ServerIsBusy | Silence => {
             ("store", "check the store and its load")
         }
-        _ if is_of_store => ("store", "check the store and the network"),
+        _ if is_store_failure => ("store", "check the store and the network"),
         Stall => ("lock", "if this lasts, transfer the region's leader"),
         _ => ("region", "check PD, and that the region has a leader"),
     };

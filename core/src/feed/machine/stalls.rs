@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use super::feed::FeedMachine;
-use super::state::{FeedStep, LockFindings, LockRound, PieceState, Preparation, StalledPiece};
+use super::state::{
+    FeedStep, LockFindings, LockRound, PieceState, Preparation, RoundSchedule, StalledPiece,
+};
 use crate::base::{BackoffKind, Error, Instant, Result, Timestamp, Unavailable};
 use crate::feed::missing_lock::LockRemedy;
 use crate::feed::pieces::Piece;
@@ -12,7 +14,7 @@ use crate::feed::verdict::{FeedCause, Interruption};
 /// The time for which a resolved timestamp may stand still before locks are resolved, and the
 /// shortest interval between these rounds.
 pub(in crate::feed) const STALL_MAX: Duration = Duration::from_secs(5);
-/// The longest interval, while the rounds change nothing.
+/// The longest interval between rounds, which applies while the rounds change nothing.
 const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 impl FeedMachine {
@@ -25,21 +27,20 @@ impl FeedMachine {
         let Some(least) = stalled.min() else {
             return;
         };
-        let is_round_running = self.next_round == Instant::FAR_FUTURE;
-        if is_round_running {
+        let RoundSchedule::DueAt(due_at) = self.lock_round else {
             return;
-        }
+        };
 
         // The interval applies only to rounds for the same locks.
         let is_new = self.locks.take_if(|it| it.least < least).is_some();
-        if is_new || self.now >= self.next_round {
+        if is_new || self.now >= due_at {
             let pieces = self
                 .pieces
                 .iter()
                 .filter_map(|it| self.stall_of(it))
                 .collect();
             let known = self.locks.clone().filter(|it| !it.holders.is_empty());
-            self.next_round = Instant::FAR_FUTURE;
+            self.lock_round = RoundSchedule::Running;
             self.steps.push_back(FeedStep::ResolveLocks(LockRound {
                 pieces,
                 least,
@@ -56,7 +57,7 @@ impl FeedMachine {
         now: Instant,
     ) {
         self.now = now;
-        self.next_round = now + STALL_MAX;
+        self.lock_round = RoundSchedule::DueAt(now + STALL_MAX);
         self.locks = None;
         let found = match found {
             Ok(found) => found,
@@ -79,7 +80,7 @@ impl FeedMachine {
                 .as_ref()
                 .is_none_or(|it| it.start_ts > piece.resolved)
             {
-                self.on_unexplained(piece, found.at);
+                self.on_unexplained_stall(piece, found.at);
             }
         }
 
@@ -90,7 +91,7 @@ impl FeedMachine {
             // The store reports a commit or a rollback by itself. Rounds only find an expiry.
             now.since(self.advanced_at) / 4
         };
-        self.next_round = now + interval.clamp(STALL_MAX, ROUND_INTERVAL_MAX);
+        self.lock_round = RoundSchedule::DueAt(now + interval.clamp(STALL_MAX, ROUND_INTERVAL_MAX));
         self.locks = Some(found);
         self.after_input();
     }
@@ -130,7 +131,7 @@ impl FeedMachine {
 
     /// Counts a round at the timestamp `at` that has found no lock to explain the stall of a piece.
     /// Begins the next remedy if one is due.
-    fn on_unexplained(&mut self, stalled: &StalledPiece, at: Timestamp) {
+    fn on_unexplained_stall(&mut self, stalled: &StalledPiece, at: Timestamp) {
         let Some(Piece { state, .. }) = self.pieces.get_mut(&stalled.piece) else {
             return;
         };

@@ -92,6 +92,14 @@ pub(in crate::feed) struct StalledPiece {
     pub(super) failed_remedies: u32,
 }
 
+/// The schedule of lock resolution. A feed runs one round at a time.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum RoundSchedule {
+    Running,
+    /// No round is running. The same locks are resolved again from this time on.
+    DueAt(Instant),
+}
+
 /// A round of lock resolution.
 #[derive(Debug)]
 pub(in crate::feed) struct LockRound {
@@ -150,11 +158,11 @@ pub(in crate::feed) struct BlockingLock {
 #[derive(Debug)]
 pub(super) struct PieceState {
     pub(super) stage: PieceStage,
-    /// The reason for its next registration.
+    /// The reason for the piece's next registration.
     pub(super) cause: FeedCause,
     pub(super) failures: PieceFailures,
-    /// The highest resolved timestamp of its registrations, and the time of its arrival. A lock
-    /// must be noticed even if no registration lasts long.
+    /// The highest resolved timestamp of the piece's registrations, and the time of its arrival. A
+    /// lock must be noticed even if no registration lasts long.
     pub(super) advanced: ResolvedMark,
     pub(super) remedies: RemedyHistory,
 }
@@ -206,8 +214,9 @@ pub(super) struct Registration {
     pub(super) rows: RowMatcher,
     /// The time of the last resolved timestamp, or of the end of the scan.
     pub(super) last_message_at: Instant,
-    /// The time since then in which its stream has had other resolved timestamps.
-    pub(super) left_out: Duration,
+    /// The time since `last_message_at` in which the stream has had resolved timestamps only for
+    /// other registrations.
+    pub(super) omitted_for: Duration,
     pub(super) has_rows: bool,
     pub(super) unexplained: UnexplainedRounds,
 }
@@ -233,7 +242,7 @@ impl Registration {
     /// Records the arrival of a resolved timestamp, or the end of the scan.
     pub(super) fn reset_silence(&mut self, now: Instant) {
         self.last_message_at = now;
-        self.left_out = Duration::ZERO;
+        self.omitted_for = Duration::ZERO;
     }
 }
 

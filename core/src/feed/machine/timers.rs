@@ -13,12 +13,12 @@ use crate::feed::verdict::{FeedCause, Interruption};
 /// The interval between the calls of `on_tick`.
 pub(in crate::feed) const TICK: Duration = Duration::from_secs(1);
 /// The time without a resolved timestamp after which a piece is located again. A leader without a
-/// quorum sends none, and no error. Nor does an overloaded store, which a new scan only loads more.
-/// So from the third scan on, the time doubles up to 80 s.
+/// quorum sends neither resolved timestamps nor an error. An overloaded store is silent too, and a
+/// new scan only adds to its load. So from the third scan on, the time doubles up to 80 s.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 const SILENCE_DOUBLINGS_MAX: u32 = 3;
-/// The same for scans, which wait for those of other subscribers. It doubles each time, up to
-/// 32 minutes.
+/// The time without a row after which a scan is given up. A scan may be waiting for the scans of
+/// other subscribers. The time doubles whenever scans are given up, up to 32 minutes.
 const SCAN_SILENCE_MAX: Duration = Duration::from_secs(60);
 const SCAN_SILENCE_DOUBLINGS_MAX: u32 = 5;
 
@@ -92,7 +92,7 @@ impl FeedMachine {
         {
             let stream = self.streams.get(&registration.leader.store);
             if stream.is_some_and(|stream| stream.is_resolving) {
-                registration.left_out += TICK;
+                registration.omitted_for += TICK;
             }
         }
 
@@ -120,7 +120,10 @@ impl FeedMachine {
             let doublings = self.slow_scans.min(SCAN_SILENCE_DOUBLINGS_MAX);
             (silence, SCAN_SILENCE_MAX * (1 << doublings))
         } else {
-            let silence = stream.activity.silence(self.now).max(registration.left_out);
+            let silence = stream
+                .activity
+                .silence(self.now)
+                .max(registration.omitted_for);
             let wasted_scans = piece.state.failures.wasted_scans;
             let doublings = wasted_scans.saturating_sub(1).min(SILENCE_DOUBLINGS_MAX);
             (silence, SILENCE_MAX * (1 << doublings))

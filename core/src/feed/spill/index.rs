@@ -11,7 +11,8 @@ use super::space::FileSpace;
 use crate::base::{Timestamp, earliest};
 use crate::feed::change::{ChangeId, RowValues};
 
-/// The number of chunks into which a portion is cut. So many are merged by writing them again.
+/// The number of chunks into which a portion is cut. This is also the number of chunks that are
+/// merged when their changes are written again.
 const CHUNKS_PER_PORTION: usize = 64;
 /// The most chunks on disk, whose index takes about 30 MB. With the default `max_bytes`, they are
 /// at least 64 GiB of changes.
@@ -120,8 +121,9 @@ impl SpillIndex {
         }
     }
 
-    /// The next transfers. It reads chunks up to `complete` that fit into `room` bytes of memory;
-    /// with `None`, the application is waiting, and it reads at least one.
+    /// The next transfers. The job reads the chunks up to `complete` that fit into `room` bytes of
+    /// memory. If `room` is `None`, the application is waiting, and the job reads at least one such
+    /// chunk, whatever its size.
     pub(in crate::feed) fn next_job(
         &mut self,
         complete: Timestamp,
@@ -135,7 +137,8 @@ impl SpillIndex {
         DiskJob { transfers }
     }
 
-    /// Allocates space for the oldest unwritten chunks.
+    /// Allocates space for the oldest unwritten chunks. If the file is full, drops the newest
+    /// chunks.
     fn next_writes(&mut self) -> Vec<ChunkTransfer> {
         let mut writes = Vec::new();
         let mut memory = 0;
@@ -235,6 +238,8 @@ impl SpillIndex {
         }
     }
 
+    /// Removes a chunk from the index, and returns its changes. If the read has failed or the data
+    /// is damaged, stops all writes to the file, and records the loss in `lost_from`.
     fn on_read(&mut self, id: ChunkId, result: io::Result<Bytes>) -> Vec<(ChangeId, RowValues)> {
         let Some(stored) = self.remove_stored(id) else {
             return Vec::new();
