@@ -85,7 +85,7 @@ impl Config {
     ///
     /// As [`connect`](Self::connect); or this is inside of a tokio runtime.
     pub fn connect_blocking(self, pd: impl Into<Endpoints>) -> Result<TransactionClient> {
-        check_thread()?;
+        check_outside_runtime()?;
         pollster::block_on(self.connect_on(runtime()?.handle().clone(), pd.into()))
     }
 
@@ -102,7 +102,7 @@ impl Config {
     ///
     /// As [`connect_blocking`](Self::connect_blocking).
     pub fn connect_raw_blocking(self, pd: impl Into<Endpoints>) -> Result<RawClient> {
-        check_thread()?;
+        check_outside_runtime()?;
         pollster::block_on(self.connect_raw_on(runtime()?.handle().clone(), pd.into()))
     }
 }
@@ -148,7 +148,7 @@ where
 ///
 /// This is inside of a tokio runtime.
 pub fn block_on<F: IntoFuture>(call: F) -> Result<F::Output> {
-    check_thread()?;
+    check_outside_runtime()?;
     Ok(pollster::block_on(call))
 }
 
@@ -164,7 +164,8 @@ pub fn rows(scan: Scan) -> impl Iterator<Item = Result<KvPair>> {
     })
 }
 
-/// The batches of a change feed. They go on after a [temporary](Error::is_temporary) error.
+/// The batches of a change feed. The iterator continues after a [temporary](Error::is_temporary)
+/// error.
 ///
 /// ```no_run
 /// use tikv::KeyRange;
@@ -192,7 +193,7 @@ pub fn batches(feed: ChangeFeed) -> impl Iterator<Item = Result<ChangeBatch>> {
 
 /// The runtime of sockets, timers and background work. It lives as long as the process.
 ///
-/// Callers never enter it, since the destructor of a thread-local may not be able to.
+/// Callers never enter the runtime, since entering may fail in the destructor of a thread-local.
 fn runtime() -> Result<&'static Runtime> {
     static RUNTIME: OnceLock<Runtime> = OnceLock::new();
     if let Some(runtime) = RUNTIME.get() {
@@ -212,7 +213,8 @@ fn runtime() -> Result<&'static Runtime> {
     Ok(RUNTIME.get_or_init(|| started))
 }
 
-/// The number of worker threads. tokio's default panics if the variable is not a positive number.
+/// The number of worker threads. tokio's default panics if `TOKIO_WORKER_THREADS` is not a positive
+/// number.
 fn worker_count() -> usize {
     let chosen = env::var("TOKIO_WORKER_THREADS").unwrap_or_default();
     let count = chosen
@@ -222,7 +224,7 @@ fn worker_count() -> usize {
     count.map_or(2, NonZeroUsize::get)
 }
 
-fn check_thread() -> Result<()> {
+fn check_outside_runtime() -> Result<()> {
     match Handle::try_current() {
         Err(_) => Ok(()),
         Ok(_) => Err(Error::invalid_argument(

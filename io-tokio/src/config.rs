@@ -46,7 +46,7 @@ pub struct Config {
     /// version 2. Default none, for clusters with API version 1 (client-go: `WithKeyspace`,
     /// `WithAPIVersion`).
     ///
-    /// An address can name it as well: `tikv://pd0:2379?keyspace=shop`.
+    /// An address can also name the keyspace: `tikv://pd0:2379?keyspace=shop`.
     pub keyspace: Option<Keyspace>,
     /// The timeout of connecting to the cluster. Default 10 s.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
@@ -61,13 +61,13 @@ pub struct Config {
     /// Whether a request whose leader can't be reached goes through another store, or another
     /// member of PD. Default off (client-go: `EnableForwarding`).
     ///
-    /// Of the requests to PD, those for timestamps, regions, stores, splits and the check of the
-    /// safe point are forwarded. Those for keyspaces, resource groups and PD's metadata storage
-    /// need its leader, and those to the timestamp microservice need its primary. The client
-    /// returns to the leader once it can reach it again.
+    /// Requests to PD for timestamps, regions, stores, splits and the check of the safe point are
+    /// forwarded. Requests for keyspaces, resource groups and PD's metadata storage must reach PD's
+    /// leader directly, and requests to the timestamp microservice must reach its primary. Once the
+    /// leader is reachable again, the client stops forwarding.
     pub forwarding: bool,
-    /// Whether requests with a resource group wait for request units of it. Default on. If it is
-    /// off, only TiKV applies their group (client-go: `EnableResourceControl`).
+    /// Whether requests with a resource group wait for that group's request units. Default on. If
+    /// the option is off, only TiKV applies the group (client-go: `EnableResourceControl`).
     pub resource_control: bool,
     /// Whether the cluster runs the next-generation storage engine. All reads go to leaders then,
     /// whatever their options say, and there is no fair locking. Default off (client-go: the build
@@ -101,7 +101,7 @@ pub struct Config {
 }
 
 /// The names of metrics. Each client passes its metrics to the recorder that the application has
-/// installed for the crate `metrics`; without one they are lost.
+/// installed for the crate `metrics`; without a recorder, the metrics are lost.
 ///
 /// # Gauges
 ///
@@ -181,8 +181,8 @@ pub struct MetricsConfig {
     /// histograms for 10 ms, as those in the client's own tasks do. Default `false`: each such update
     /// looks up its series.
     ///
-    /// It saves CPU time. Leave it off if the recorder takes labels from the current span or from a
-    /// task-local, since updates would get the labels of other calls.
+    /// Reuse saves CPU time. Leave the option off if the recorder takes labels from the current
+    /// span or from a task-local, since updates would get the labels of other calls.
     pub reuse_handles: bool,
 }
 
@@ -210,16 +210,16 @@ impl Default for MetricsConfig {
 pub struct GrpcConfig {
     /// The most connections to each store. Default 4 (client-go: `grpc-connection-count`).
     ///
-    /// The first request opens one. The client opens further ones for many or large requests in
-    /// flight, and when those that are open do not respond. They share one queue: while a
-    /// connection is stalled or broken, requests prefer the others. The limit is 64.
+    /// The first request opens one connection. The client opens more if many or large requests are
+    /// in flight, or if the open connections do not respond. The connections share one queue: while
+    /// a connection is stalled or broken, requests prefer the others. The limit is 64.
     pub connections: usize,
     /// The maximum number of requests in one message. Default 128 (client-go: `max-batch-size`).
     ///
     /// With 0, batching is off: each request is a unary gRPC call, as some proxies need. That costs
     /// throughput, and stores report their slow scores only in batches. Requests then wait for
-    /// [`max_in_flight`](Self::max_in_flight) in order of arrival, and a cancelled one leaves its
-    /// slot at once. [`IoStats`](crate::stats::IoStats) counts them as tasks only.
+    /// [`max_in_flight`](Self::max_in_flight) in order of arrival, and a cancelled request frees
+    /// its slot at once. [`IoStats`](crate::stats::IoStats) counts unary calls as tasks only.
     pub max_batch_size: usize,
     /// The maximum number of requests in flight on a connection. Others wait. Requests with
     /// [`Priority::High`](tikv_core::Priority::High), and the lock, commit and clean-up requests
@@ -252,8 +252,8 @@ pub struct GrpcConfig {
     /// That is harmless for transactions, but a raw write may be applied late.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub keepalive_timeout: Duration,
-    /// The time without a request after which connections are closed. They open again with the next
-    /// one. Default 3 min.
+    /// The time without a request after which connections are closed. The next request opens them
+    /// again. Default 3 min.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub idle_timeout: Duration,
     /// The HTTP/2 flow-control window of a stream, in bytes: how much a server may send before it
@@ -265,11 +265,13 @@ pub struct GrpcConfig {
     /// Default 0: no limit.
     ///
     /// TiKV limits a page only by its rows, so one response can have gigabytes if large rows follow
-    /// small ones. With a limit, the client does not receive it, and the call fails with
-    /// [`Error::InvalidArgument`]. Read the [rest](tikv_core::Scan::remaining) with a smaller
-    /// [`page_size`](tikv_core::Scan::page_size). The store has still read those rows.
+    /// small ones. If a response exceeds the limit, the client does not receive the response, and
+    /// the call fails with [`Error::InvalidArgument`]. Read the [rest](tikv_core::Scan::remaining)
+    /// with a smaller [`page_size`](tikv_core::Scan::page_size). The store has still read those
+    /// rows.
     ///
-    /// These requests are then [not batched](Self::max_batch_size), and have their own connections.
+    /// If a limit is set, the requests to which it applies are [not batched](Self::max_batch_size),
+    /// and have their own connections.
     ///
     /// ```
     /// let mut config = tikv::Config::default();

@@ -21,10 +21,10 @@ use crate::wire::context::RequestContext;
 use crate::wire::{Command, HttpRequest, HttpResponse, Response};
 
 /// An operation for the driver to perform. The driver replies once, through the
-/// [`Responder`](crate::driver::Responder) that comes with it.
+/// [`Responder`](crate::driver::Responder) that comes with the action.
 ///
-/// More kinds may be added. A driver that does not know one drops its responder, and the call
-/// fails.
+/// More kinds may be added. If a driver does not know an action, the driver drops the responder,
+/// and the call fails.
 ///
 /// An action borrows its request, and only the context is built for each attempt. So a retry copies
 /// nothing.
@@ -36,8 +36,8 @@ pub enum Action<'a> {
     Send(Rpc<'a>),
     /// Sends one request with a streamed response. Reply with [`Reply::Stream`] when the server has
     /// accepted it, at the latest when [`Rpc::deadline`] passes; the stream itself has no deadline.
-    /// Watches of PD have a deadline of [`Instant::FAR_FUTURE`]: PD accepts them only with their
-    /// first change.
+    /// Watches of PD have a deadline of [`Instant::FAR_FUTURE`]: PD accepts a watch only when it
+    /// sends the first change.
     Open(Rpc<'a>),
     /// Gets a timestamp from PD. Reply with [`Reply::Timestamp`], at the latest when
     /// [`TsoRequest::deadline`] passes.
@@ -93,7 +93,7 @@ pub enum Action<'a> {
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct HttpCall<'a> {
-    /// The client URL of a member of PD. Without TLS, it serves its API over HTTP/1.1 only.
+    /// The client URL of a member of PD. Without TLS, PD serves its API over HTTP/1.1 only.
     pub url: &'a Arc<str>,
     /// The request. Its method, path and headers have been checked.
     pub request: &'a HttpRequest,
@@ -108,10 +108,10 @@ pub struct HttpCall<'a> {
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Rpc<'a> {
-    /// The server that executes it.
+    /// The server that executes the request.
     pub to: &'a Arc<Endpoint>,
-    /// The server that forwards it, if this process can't reach `to`: another store, or another
-    /// member of PD. (client-go: `forwardedHost`)
+    /// The server that forwards the request, if this process can't reach `to`: another store, or
+    /// another member of PD. (client-go: `forwardedHost`)
     pub via: Option<&'a Arc<Endpoint>>,
     /// The context of this attempt; requests to PD have none.
     pub context: Option<&'a RequestContext>,
@@ -256,7 +256,7 @@ impl Endpoint {
 
     /// Records that the server has responded.
     pub(crate) fn on_reached(&self) {
-        // All requests share the endpoint, so it is written only once.
+        // All requests share the endpoint, so the flag is written only once.
         if !self.was_reached.load(Ordering::Relaxed) {
             self.was_reached.store(true, Ordering::Relaxed);
         }

@@ -19,7 +19,8 @@ struct TaskList {
 }
 
 impl AwaitedTasks {
-    /// Adds the task of `io`.
+    /// Adds the task of `io`, and passes it the latest deadline of the callers so far. Does nothing
+    /// if `io` does not belong to a background task.
     pub(crate) fn add(&self, io: &Io<'_>) {
         let Some(task) = io.task() else { return };
         let mut list = self.0.lock();

@@ -34,7 +34,8 @@ pub trait Span: Send + Sync {
     #[doc(hidden)]
     fn on_call_response(&self, _rpc: &Rpc<'_>, _response: &Response) {}
 
-    /// The call returns. A failure without an error is that of the application's closure.
+    /// The call returns. If `result` is a failure and there is no error, the failure came from the
+    /// application's closure.
     #[doc(hidden)]
     fn on_call_result(&self, _result: CallResult, _error: Option<&Error>) {}
 }
@@ -50,9 +51,9 @@ pub trait Driver: Send + Sync + 'static {
     /// Cancels an action: its result is no longer needed. The action may have ended already.
     fn cancel(&self, ticket: Ticket);
 
-    /// Cancels a request if none of it has left the process, and returns `true`: it will never be
-    /// sent, so it needs no rollback, and can go to another server. Otherwise changes nothing, and
-    /// returns `false`, which is always safe.
+    /// Cancels a request if none of it has left the process, and returns `true`: the request will
+    /// never be sent, so it needs no rollback, and can go to another server. Otherwise changes
+    /// nothing, and returns `false`, which is always safe.
     fn withdraw(&self, ticket: Ticket) -> bool {
         let _ = ticket;
         false
@@ -70,11 +71,11 @@ pub trait Driver: Send + Sync + 'static {
 
     /// Whether the driver takes two consecutive timestamps from PD for each request, and returns
     /// the second, as a [spaced](crate::tso::TsoBatcher::spaced) batcher does. A driver that wraps
-    /// another one should pass this on.
+    /// another one should return the inner driver's value.
     ///
-    /// Without it, a transaction can start at the commit timestamp of another one. Its rollback
-    /// then needs one more request for each key, and can crash a store on which a change feed is
-    /// starting.
+    /// If timestamps are not spaced, a transaction can start at the commit timestamp of another
+    /// one. The rollback of such a transaction needs one more request for each key, and can crash a
+    /// store on which a change feed is starting.
     fn spaces_timestamps(&self) -> bool {
         false
     }
@@ -82,8 +83,8 @@ pub trait Driver: Send + Sync + 'static {
     /// Closes the connections to an address at which another store has responded. The next request
     /// resolves the name again. Requests in flight fail.
     ///
-    /// It is also called for an endpoint of PD at which a server can't serve this client, such as a
-    /// follower. Its requests in flight should continue.
+    /// The core also calls this method for an endpoint of PD whose server can't serve this client,
+    /// such as a follower. In that case, the requests in flight should continue.
     fn reconnect(&self, store: &Endpoint) {
         let _ = store;
     }
@@ -99,8 +100,8 @@ pub trait Driver: Send + Sync + 'static {
         None
     }
 
-    /// The categories of [`Event::Trace`] to report for a call or task that begins. Called for
-    /// each, so it must be cheap.
+    /// The categories of [`Event::Trace`] to report for a call or task that begins. This method
+    /// runs for every call and task, so it must be cheap.
     fn traces(&self) -> TraceCategories {
         TraceCategories::NONE
     }

@@ -1,5 +1,5 @@
-//! Tracks whether a call waits for another transaction. If it is slow and its future is dropped,
-//! metrics then do not count it as a timeout.
+//! Tracks whether a call waits for another transaction. If such a call is slow and its future is
+//! dropped, metrics do not count the call as a timeout.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,15 +17,16 @@ impl Io<'_> {
         }
     }
 
-    /// Returns a guard for the wait for a task, and a function to call with the task's `Io`. When
-    /// the guard is dropped, this call takes over what the task [expects](Self::expect_wait).
+    /// Returns a guard to hold while this call waits for a task, and a function to call with the
+    /// task's `Io`. When the guard is dropped, this call takes over what the task
+    /// [expects](Self::expect_wait).
     pub(crate) fn follow_task(
         &self,
     ) -> (impl Sized, impl FnOnce(&Io<'_>) + Send + 'static + use<>) {
         let shared: Option<Arc<AtomicBool>> = self.measures().then(Arc::default);
-        let of_task = shared.clone();
+        let task_flag = shared.clone();
         let link = move |task: &Io<'_>| {
-            if let Some((progress, shared)) = task.task_progress().zip(of_task) {
+            if let Some((progress, shared)) = task.task_progress().zip(task_flag) {
                 let _ = progress.expects_wait.set(shared);
             }
         };

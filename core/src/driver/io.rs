@@ -45,11 +45,13 @@ pub struct Io<'d> {
     driver: DriverRef<'d>,
     pub(crate) label: &'static str,
     began: Instant,
+    /// Set once the call has been reported as slow, or if it must never be reported.
     pub(super) reported_slow: AtomicBool,
-    /// Whether it is a whole call of the application, whose time is measured.
+    /// Whether this `Io` belongs to a whole call of the application, whose time is measured.
     is_call: AtomicBool,
     result: ResultCell,
     is_internal: AtomicBool,
+    /// See [`expect_wait`](Self::expect_wait).
     pub(super) expects_wait: AtomicBool,
     /// Whether metrics count the call as the shared or reverse form of its label.
     is_variant: AtomicBool,
@@ -58,6 +60,15 @@ pub struct Io<'d> {
     span: Option<SpanRef>,
     /// The trace events that were wanted when the call began.
     traced: TraceCategories,
+}
+
+/// The kind of work that an [`Io`] begins with.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IoScope {
+    /// A whole call of the application, which has a span and a duration metric.
+    Call,
+    /// A part of a call, or a background task.
+    Unmeasured,
 }
 
 enum SpanRef {
@@ -72,38 +83,50 @@ enum DriverRef<'d> {
     Borrowed(&'d Arc<dyn Driver>),
     /// The call keeps the driver alive.
     Owned(Arc<dyn Driver>),
-    /// A background task does not: it ends with the last client.
+    /// A background task does not keep the driver alive, and ends with the last client.
     Task(Arc<TaskDriver>),
 }
 
 /// The driver of one background task.
 pub(super) struct TaskDriver {
     weak: Weak<dyn Driver>,
-    /// A copy, because each upgrade of `weak` writes to a counter that all threads share.
+    /// The cached result of [`Driver::measures`], because each upgrade of `weak` writes to a
+    /// counter that all threads share.
     measures: bool,
     pub(super) progress: TaskProgress,
-    /// The number and time of its backoffs, if metrics are collected.
+    /// The number and total time of the task's backoffs, if metrics are collected.
     backoffs: Mutex<(u64, Duration)>,
 }
 
 impl<'d> Io<'d> {
     /// Begins a call of the application. The label names it in logs and metrics.
     pub fn new(driver: &'d Arc<dyn Driver>, label: &'static str) -> Self {
-        Io::begin(DriverRef::Borrowed(driver), label, driver.now(), true)
+        Io::begin(
+            DriverRef::Borrowed(driver),
+            label,
+            driver.now(),
+            IoScope::Call,
+        )
     }
 
     /// Begins a call that keeps its driver alive.
     pub fn owned(driver: Arc<dyn Driver>, label: &'static str) -> Io<'static> {
         let began = driver.now();
-        Io::begin(DriverRef::Owned(driver), label, began, true)
+        Io::begin(DriverRef::Owned(driver), label, began, IoScope::Call)
     }
 
     /// Begins a part of a call, which has no duration metric of its own.
     pub(crate) fn unmeasured(driver: &'d Arc<dyn Driver>, label: &'static str) -> Self {
-        Io::begin(DriverRef::Borrowed(driver), label, driver.now(), false)
+        Io::begin(
+            DriverRef::Borrowed(driver),
+            label,
+            driver.now(),
+            IoScope::Unmeasured,
+        )
     }
 
-    fn begin(driver: DriverRef<'d>, label: &'static str, began: Instant, is_call: bool) -> Self {
+    fn begin(driver: DriverRef<'d>, label: &'static str, began: Instant, scope: IoScope) -> Self {
+        let is_call = scope == IoScope::Call;
         let mut io = Io {
             driver,
             label,
@@ -151,8 +174,8 @@ impl<'d> Io<'d> {
         }
     }
 
-    /// The progress of this background task, also before it is recorded. `None` for a call of the
-    /// application.
+    /// The progress of this background task, even if recording has not started. `None` for a call
+    /// of the application.
     pub(crate) fn task_progress(&self) -> Option<&TaskProgress> {
         self.task().map(|task| &task.progress)
     }
@@ -203,7 +226,8 @@ impl<'d> Io<'d> {
         self.response(&rpc, reply, Decoding::FULL)
     }
 
-    /// The response in the driver's reply to a request.
+    /// Decodes the response in the driver's reply. If a response has arrived, also marks the
+    /// contacted server as reached, and passes any slow score to the store's health state.
     pub(crate) fn response(
         &self,
         rpc: &Rpc<'_>,
@@ -231,7 +255,7 @@ impl<'d> Io<'d> {
     ///
     /// # Errors
     ///
-    /// The server did not accept it.
+    /// The server did not accept the request.
     pub async fn open(&self, rpc: Rpc<'_>) -> Result<ResponseStream, TransportError> {
         stream_reply(self.perform(Action::Open(rpc)).await, rpc.to)
     }
@@ -240,7 +264,7 @@ impl<'d> Io<'d> {
     ///
     /// # Errors
     ///
-    /// PD did not grant one in time.
+    /// PD did not grant a timestamp in time.
     pub async fn timestamp(&self, request: &TsoRequest) -> Result<Timestamp, TransportError> {
         timestamp_reply(self.perform(Action::Timestamp(request)).await, request)
     }
@@ -299,7 +323,8 @@ impl<'d> Io<'d> {
         }
     }
 
-    /// Passes a metric event to the driver.
+    /// Passes a metric event to the driver. In a background task, a backoff is also added to
+    /// [`task_backoffs`](Self::task_backoffs).
     pub(crate) fn measure(&self, measure: &Measure<'_>) {
         if let (Measure::Backoff { pause, .. }, DriverRef::Task(task)) = (measure, &self.driver) {
             let mut backoffs = task.backoffs.lock();
@@ -315,7 +340,8 @@ impl<'d> Io<'d> {
         self.measure(&measure.into());
     }
 
-    /// Records an event when the result is dropped, with the time until then.
+    /// Returns a guard that records an event with the guard's lifetime when it is dropped. Returns
+    /// `None` if the driver collects no metrics.
     pub(crate) fn note_on_drop<F: Fn(Duration) -> Measure<'static>>(
         &self,
         measure: F,
@@ -366,8 +392,9 @@ impl<'d> Io<'d> {
         }
     }
 
-    /// Records the result of the call for metrics, unless it has one. A call without a result
-    /// counts as dropped.
+    /// Records the result of the call for metrics, unless a result is already recorded. A call
+    /// without a result counts as dropped. Also passes the result to the call's span, and counts a
+    /// refusal by a load limit.
     pub(crate) fn end<T>(&self, result: &Result<T, Error>) {
         let error = result.as_ref().err();
         self.end_as(error.map_or(CallResult::Ok, CallResult::of));
@@ -392,7 +419,8 @@ impl<'d> Io<'d> {
         }
     }
 
-    /// Reports a retry after a backoff of length `pause`.
+    /// Reports a retry after a backoff of length `pause`. If the task's progress is recorded,
+    /// `cause` becomes its last failure.
     pub(crate) fn report_retry(&self, kind: BackoffKind, pause: Duration, cause: &Error) {
         if let Some(progress) = self.progress() {
             progress.on_failure(cause);
@@ -410,7 +438,8 @@ impl<'d> Io<'d> {
         self.report_locks_left(start_ts, false, result.map_err(Into::into));
     }
 
-    /// The same for locks that were to be committed, if `is_committed`.
+    /// Reports and counts the error if locks were left behind. The locks were to be committed if
+    /// `is_committed`, and rolled back otherwise.
     pub(crate) fn report_locks_left(
         &self,
         start_ts: Timestamp,
@@ -464,8 +493,8 @@ impl<'d> Io<'d> {
         });
     }
 
-    /// Reports a slow call once. The last error of `retries` completes the awaited region and
-    /// store.
+    /// Reports a slow call once. `cause` defaults to the last error of `retries`. If the region or
+    /// the store is not given, it is taken from the cause.
     pub(crate) fn report_slow_wait(
         &self,
         retries: &Backoffer,
@@ -481,7 +510,7 @@ impl<'d> Io<'d> {
 }
 
 impl Drop for Io<'_> {
-    /// The call has ended.
+    /// Records the duration and the result of a call of the application.
     fn drop(&mut self) {
         if !*self.is_call.get_mut() {
             return;
@@ -530,7 +559,12 @@ where
         progress: TaskProgress::default(),
         backoffs: Mutex::default(),
     });
-    let io = Io::begin(DriverRef::Task(task.clone()), label, driver.now(), false);
+    let io = Io::begin(
+        DriverRef::Task(task.clone()),
+        label,
+        driver.now(),
+        IoScope::Unmeasured,
+    );
     // Periodic work runs as long as its client, which does not make it slow.
     io.reported_slow.store(true, Ordering::Relaxed);
     driver.spawn(boxed_with(move || async move {

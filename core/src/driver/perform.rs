@@ -47,8 +47,8 @@ impl<'d> Io<'d> {
     }
 }
 
-/// Starts an action when it is first polled, and waits for the reply. `None`: the driver dropped
-/// the responder.
+/// Starts an action when it is first polled, and waits for the reply. The output is `None` if the
+/// driver dropped the responder.
 pub(crate) struct Perform<'a, 'd> {
     io: &'a Io<'d>,
     stage: Stage<'a>,
@@ -60,23 +60,25 @@ pub(crate) struct Perform<'a, 'd> {
     reroute: Option<&'a dyn Reroute>,
 }
 
-/// The time without a response after which a request is overdue. With four sweeps in a second, its
-/// sender learns of that within a second.
+/// The time without a response after which a request is overdue. If the driver sweeps four times
+/// per second, the sender is notified within a second of sending.
 pub(crate) const OVERDUE_AFTER: Duration = Duration::from_millis(750);
 /// The shortest wait after which a dropped request may have met a timeout of the application.
 pub(crate) const DROPPED_LATE: Duration = Duration::from_millis(50);
 
 /// The sender of a request that can go to another server.
 pub(crate) trait Reroute: Sync {
-    /// The time from which the request is overdue. Zero starts the search at once, without a sweep.
+    /// The time from which the request is overdue. [`Instant::ZERO`] starts the search at once,
+    /// without a sweep.
     fn overdue_at(&self) -> Instant;
 
     /// Runs while the request waits for its connection or is overdue. When a better route is known,
     /// it returns the address at which the request waits. An unsent request is then withdrawn.
     fn search<'a>(&'a self, io: &'a Io<'_>, request: Arc<ReplySlot>) -> BoxFuture<'a, Arc<str>>;
 
-    /// Offers the sender a request that has a better route, and may have been sent. If it returns
-    /// `true`, the attempt ends as a timeout, and the sender must [resume](Io::resume) the request.
+    /// Offers the sender a request that has a better route, and may have been sent. If this method
+    /// returns `true`, the attempt ends as a timeout, and the sender must [resume](Io::resume) the
+    /// request.
     fn keep_open(&self, _request: OpenRequest) -> bool {
         false
     }
@@ -130,8 +132,8 @@ impl<'a> Perform<'a, '_> {
         self
     }
 
-    /// Lets a request leave a server that does not respond. Its reply is then a
-    /// [`Reply::Response`] with an error, also if it is a timestamp.
+    /// Lets a request leave a server that does not respond. If the request leaves, the reply is a
+    /// [`Reply::Response`] with an error, even for a timestamp request.
     pub(crate) fn rerouted_by(mut self, sender: Option<&'a dyn Reroute>) -> Self {
         plant!(WaitAtSilentAddress => self);
         self.reroute = sender;
@@ -166,7 +168,8 @@ impl<'a> Perform<'a, '_> {
         };
     }
 
-    /// Searches for a better route. Returns the error of the attempt once it has ended for one.
+    /// Searches for a better route. If the search finds one, and the request is withdrawn or kept
+    /// open by the sender, the attempt ends with the returned error.
     #[cold]
     fn poll_search(&mut self, cx: &mut Context<'_>) -> Option<TransportError> {
         let sender = self.reroute?;
@@ -213,7 +216,7 @@ impl<'a> Perform<'a, '_> {
         matches!(self.stage, Stage::Started { .. })
     }
 
-    /// Cancels the request if it is still queued. Returns whether it was.
+    /// Cancels the request if it is still queued. Returns whether the request was cancelled.
     pub(crate) fn withdraw(&mut self) -> bool {
         let Stage::Started { ticket, .. } = self.stage else {
             return false;
@@ -233,8 +236,8 @@ impl<'a> Perform<'a, '_> {
         self.detach().map(|slot| OpenRequest { slot, ticket })
     }
 
-    /// Stops waiting without cancelling the action. Returns its reply, if it has started and not
-    /// ended.
+    /// Stops waiting without cancelling the action. If the action is in flight, marks the request
+    /// as sent and returns the slot in which the reply will arrive.
     pub(crate) fn detach(&mut self) -> Option<Arc<ReplySlot>> {
         match std::mem::replace(&mut self.stage, Stage::Ended) {
             Stage::Started { slot, .. } => {
@@ -298,6 +301,7 @@ fn may_have_been_sent(reply: Option<&Reply>) -> bool {
 
 impl Drop for Perform<'_, '_> {
     fn drop(&mut self) {
+        // A request that can still be withdrawn must not be marked as sent.
         if self.sent.is_some() && self.withdraw() {
             return;
         }

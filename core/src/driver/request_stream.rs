@@ -13,8 +13,8 @@ use crate::wire::Command;
 
 /// The requests that follow the first one of an [`Action::Duplex`](super::Action::Duplex).
 ///
-/// It ends only when the core has given up the call. Clones share one queue, so a driver polls only
-/// one of them.
+/// The stream ends only when the core has given up the call. Clones share one queue, so a driver
+/// polls only one of them.
 #[derive(Clone)]
 pub struct RequestStream(Arc<Mutex<Queue>>);
 
@@ -36,6 +36,7 @@ impl RequestStream {
         (RequestSender(stream.clone()), stream)
     }
 
+    /// Changes the queue, and wakes the reader after the lock is released.
     fn update(&self, change: impl FnOnce(&mut Queue)) {
         let reader = {
             let mut queue = self.0.lock();

@@ -28,12 +28,13 @@ impl Responder {
         self.0.as_ref().map_or("", |slot| slot.label)
     }
 
-    /// The start time of that call.
+    /// The start time of the call that waits.
     pub fn began(&self) -> Instant {
         self.0.as_ref().map_or(Instant::ZERO, |slot| slot.began)
     }
 
-    /// Returns a watch on the waiting call; `None` if the length of this wait changes nothing.
+    /// Returns a watch on the waiting call; `None` if a long wait would neither be reported as slow
+    /// nor start a search for another server.
     pub fn watch(&self) -> Option<SlowCallWatch> {
         let slot = self.0.as_ref();
         let slot = slot.filter(|slot| slot.may_become_slow() || slot.may_become_overdue());
@@ -41,8 +42,9 @@ impl Responder {
     }
 
     /// Sets whether the request or the timestamp waits for a connection to its server to open. If
-    /// that takes long, the core asks the other servers for a better address. If there is one, it
-    /// [withdraws](super::Driver::withdraw) the request. Pass `false` when the connection has opened.
+    /// connecting takes long, the core asks the other servers for a better address. If a better
+    /// address exists, the core [withdraws](super::Driver::withdraw) the request. Pass `false` when
+    /// the connection has opened.
     ///
     /// Returns the waker of the waiting task if the wait begins. Wake it when no lock is held that
     /// the task may need.
@@ -122,9 +124,10 @@ pub(crate) struct ReplySlot {
     is_watched: bool,
     /// Whether a [`SlowCallWatch`] has found the call slow.
     is_slow: AtomicBool,
-    /// The time from which the sender looks for a better route; zero for at once.
+    /// The time from which the sender looks for a better route. [`Instant::ZERO`] means at once,
+    /// and [`Instant::FAR_FUTURE`] means never.
     overdue_at: Instant,
-    /// Whether that time is known to have come.
+    /// Whether `overdue_at` is known to have passed.
     is_overdue: AtomicBool,
     /// Whether the driver has reported that the request waits for a connection.
     is_connecting: AtomicBool,
@@ -184,6 +187,7 @@ impl ReplySlot {
         self.is_connecting.load(Ordering::Acquire)
     }
 
+    /// Stores the reply, which is `None` for a dropped responder, and wakes the waiting task.
     fn end(&self, reply: Option<Reply>) {
         let waker = {
             let mut state = self.state.lock();

@@ -1,7 +1,7 @@
 //! The progress of one background task: its last completed batch, and the stores that it waits for.
 //!
-//! Requests record it, and `txn::unattended` reads it, as do the callers that wait for the task. No
-//! decision is made here.
+//! Requests record the progress. It is read by `txn::unattended` and by the callers that wait for
+//! the task. No decision is made here.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -36,6 +36,7 @@ pub(crate) struct ProgressState {
 }
 
 impl TaskProgress {
+    /// Starts recording, and clears the list of requests in flight.
     pub(crate) fn start(&self) {
         self.is_started.store(true, Ordering::Relaxed);
         self.state.lock().requests.clear();
@@ -53,6 +54,7 @@ impl TaskProgress {
         }
     }
 
+    /// Whether any caller that has waited for the task has a deadline after `now`.
     pub(crate) fn is_awaited(&self, now: Instant) -> bool {
         Some(now) < self.state.lock().awaited_until
     }

@@ -75,7 +75,8 @@ impl Messages {
     }
 }
 
-/// The connection adds the scheme, the authority and the user agent.
+/// Builds the HTTP request of a call. The connection adds the scheme, the authority and the user
+/// agent.
 fn http_request<M: RawMessage>(
     path: &'static str,
     request: Request<impl Stream<Item = M> + Send + 'static>,

@@ -17,7 +17,8 @@ use crate::runtime::sync::lock;
 /// The most threads that the files of a driver use. A disk that hangs must not take all of tokio's,
 /// which also resolve host names.
 const THREADS_MAX: usize = 8;
-/// The free space that all files together leave, or a twentieth of a smaller disk.
+/// The disk space that spill files leave free. On a small disk, the reserve is a twentieth of the
+/// disk instead.
 const RESERVE_BYTES: u64 = 64 << 20;
 
 /// Runs the file operations of a driver.
@@ -65,7 +66,7 @@ impl FileThreads {
 
 #[derive(Debug)]
 struct UnnamedFile {
-    /// `None` only while it is dropped.
+    /// `None` only during `drop`.
     file: Option<Arc<Mutex<File>>>,
     folder: Arc<Path>,
     /// Operations wait here, so that one file does not block several threads.
@@ -74,7 +75,8 @@ struct UnnamedFile {
 }
 
 impl UnnamedFile {
-    async fn at<T: Send + 'static>(
+    /// Seeks to `offset` and runs `work` on a blocking thread, after the earlier operations.
+    async fn run_at<T: Send + 'static>(
         &self,
         offset: u64,
         work: impl FnOnce(&mut File) -> io::Result<T> + Send + 'static,
@@ -110,13 +112,13 @@ impl SpillFile for UnnamedFile {
             }
             file.write_all(&data)
         };
-        self.at(offset, write).boxed()
+        self.run_at(offset, write).boxed()
     }
 
     fn read(&self, offset: u64, len: usize) -> BoxFuture<'_, io::Result<Bytes>> {
         let mut data = vec![0; len];
         let read = move |file: &mut File| file.read_exact(&mut data).map(|()| data.into());
-        self.at(offset, read).boxed()
+        self.run_at(offset, read).boxed()
     }
 }
 
@@ -128,8 +130,8 @@ impl Drop for UnnamedFile {
     }
 }
 
-/// Whether a file may grow from `len` to `end` bytes. It leaves the reserve, and a tenth of the
-/// space that would be free without it.
+/// Whether a file may grow from `len` to `end` bytes. The remaining free space must be at least the
+/// reserve, and at least a tenth of the space that would be free without the file.
 fn may_grow(len: u64, end: u64, available: u64, total: u64) -> bool {
     let reserve = RESERVE_BYTES.min(total / 20).max(end / 9);
     available.saturating_sub(reserve) >= end - len

@@ -141,7 +141,7 @@ impl Dialer {
     }
 
     /// Opens a byte stream, with TLS if that is configured, and lets `start` begin a protocol on
-    /// it.
+    /// the stream. If connecting fails, the next attempt begins at another IP address of the host.
     async fn attempt<T, F: Future<Output = io::Result<T>>>(
         &self,
         address: &Arc<str>,

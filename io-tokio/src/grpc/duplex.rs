@@ -20,14 +20,15 @@ use super::unary::{UnaryChannel, UnaryRequest};
 use crate::net::status;
 use crate::runtime::tasks::catch_panic;
 
-/// The most that a store may send on a call before it is read. A store scans faster than a change
-/// feed sorts the rows, and the unread ones are in memory beside the feed's limit.
+/// The most bytes that a store may send on a call before the client reads them. A store scans
+/// faster than a change feed sorts the rows, and unread rows use memory in addition to the feed's
+/// limit.
 pub(crate) const WINDOW_BYTES_MAX: u32 = 2 << 20;
 /// After this time without data for the calls of a connection, the next call gets a new one. A
 /// store sends a message every second. No other request would notice that a proxy only responds to
 /// the pings of this connection.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// The most calls on a connection. Those beyond a store's `server.grpc-concurrent-stream`, by
+/// The most calls on a connection. Calls beyond a store's `server.grpc-concurrent-stream`, by
 /// default 1,024, would wait until others end. Proxies often allow only 100.
 const CALLS_MAX: u64 = 90;
 /// The interval of empty messages while a large one arrives.
@@ -42,7 +43,7 @@ pub(crate) async fn open(
     deadline: Instant,
 ) -> Result<impl Stream<Item = Result<Bytes, TransportError>>, TransportError> {
     let connection = timeout_at(deadline, usable_connection(&channel)).await;
-    let connection = connection.map_err(|_| channel.unsent())??;
+    let connection = connection.map_err(|_| channel.unsent_error())??;
     let mut headers = channel.dialer().metadata(&connection, first.path, None)?;
     for (name, value) in first.metadata {
         headers.insert(*name, MetadataValue::from_static(value));
@@ -87,6 +88,7 @@ pub(crate) async fn open(
     }))
 }
 
+/// Returns the channel's connection, after replacing one that is silent or has too many calls.
 async fn usable_connection(channel: &Arc<UnaryChannel>) -> Result<Connection, TransportError> {
     let mut connection = channel.connection().await?;
     // Silence is checked only once, because a new connection's handshake counts as silence.

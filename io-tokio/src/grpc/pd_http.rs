@@ -58,7 +58,7 @@ impl HttpClient {
             let _permit = self.connections.acquire().await;
             let (stream, authority) = self.dialer.connect_http1(url).await?;
             let limit = request.max_response_bytes;
-            let message = self.message(&authority, request);
+            let message = self.build_message(&authority, request);
             let message = message.map_err(|error| TransportError::Refused(Box::new(error)))?;
             sent = true;
             let response = exchange(stream, message, limit).await;
@@ -78,8 +78,13 @@ impl HttpClient {
         }
     }
 
-    /// The request with the headers of the connector. Its own headers replace those.
-    fn message(&self, authority: &str, request: HttpRequest) -> Result<Request<WholeBody>, Error> {
+    /// Builds the HTTP message with the connector's headers. If the request has a header of the
+    /// same name, the request's value is used.
+    fn build_message(
+        &self,
+        authority: &str,
+        request: HttpRequest,
+    ) -> Result<Request<WholeBody>, Error> {
         fn invalid(error: impl std::fmt::Display) -> Error {
             Error::invalid_argument(format!("the HTTP request is not valid: {error}"))
         }

@@ -16,7 +16,7 @@ pub(crate) fn of(command: &Command, config: &GrpcConfig) -> Option<usize> {
 /// The error of a call, if tonic has ended it at this limit. It is not retried, and does not count
 /// against the store.
 pub(crate) fn exceeded(limit: usize, status: &Status) -> Option<TransportError> {
-    // The second code is that of a compressed message.
+    // tonic uses `ResourceExhausted` if the message is compressed.
     let is_exceeded = matches!(status.code(), Code::OutOfRange | Code::ResourceExhausted)
         && status.message().contains(&format!(" {limit} bytes"));
     is_exceeded.then(|| {

@@ -32,7 +32,7 @@ use crate::runtime::writer::{StreamGuard, Writer};
 pub(crate) struct TsoStream {
     id: u64,
     channel: Arc<UnaryChannel>,
-    /// The first request. The others differ from it only in their deadlines.
+    /// The first request. Later requests differ from it only in their deadlines.
     template: TsoRequest,
     /// The leader of PD, if the member at the other end forwards the stream to it.
     forward_to: Option<Arc<Endpoint>>,
@@ -65,7 +65,16 @@ struct TsoState {
 #[derive(Debug)]
 struct TimestampWaiter {
     reply: Responder,
+    /// The request's slot in [`TsoState::deadlines`].
     slot: u32,
+}
+
+/// The reason that the task gives up a stream that has not failed by itself.
+enum TsoStop {
+    /// A batch has had no response within its timeout.
+    TimedOut(TransportError),
+    /// No request is pending, and the idle timeout has passed.
+    Idle,
 }
 
 impl TsoStream {
@@ -184,7 +193,7 @@ impl TsoStream {
             state.deadlines.remove(cancelled.slot);
         }
         drop(state);
-        // It is dropped outside of the lock, because that may wake a task.
+        // The waiter is dropped outside of the lock, because that may wake a task.
         cancelled.is_some()
     }
 
@@ -201,7 +210,7 @@ impl TsoStream {
 
     /// Fails all pending requests.
     pub(crate) fn close(&self) {
-        self.change(|batcher, done| batcher.close(done));
+        self.update_batcher(|batcher, done| batcher.close(done));
     }
 
     pub(crate) fn add_watches(&self, watches: &mut Vec<SlowCallWatch>) {
@@ -223,23 +232,23 @@ impl TsoStream {
     /// Keeps a stream as long as it is needed.
     async fn run(self: Arc<Self>) {
         loop {
-            let mut used = None;
+            let mut connection = None;
             let mut has_received = false;
             let guard = StreamGuard::begin();
             lock(&self.state).writer = guard.writer();
             let error = tokio::select! {
                 biased;
-                ended = catch_panic(self.run_stream(&guard, &mut used, &mut has_received)) => match ended {
+                ended = catch_panic(self.run_stream(&guard, &mut connection, &mut has_received)) => match ended {
                     Ok(Err(error)) => error,
                     Err(panic) => status::broken(self.channel.address(), panic),
                 },
-                end = self.watch() => match end {
-                    Some(error) => error,
-                    None => return,
+                end = self.watch_deadlines() => match end {
+                    TsoStop::TimedOut(error) => error,
+                    TsoStop::Idle => return,
                 },
             };
             drop(guard);
-            if let Some(connection) = used {
+            if let Some(connection) = connection {
                 self.replace_connection(&connection, &error);
             }
             if !self.fail_requests(&error, has_received) {
@@ -262,7 +271,8 @@ impl TsoStream {
         }
     }
 
-    /// Fails the requests of a stream that has ended. Returns whether others wait for a new stream.
+    /// Fails the requests of a stream that has ended. Returns whether queued requests wait for a
+    /// new stream. If none does, `has_task` is cleared, so the task must end.
     fn fail_requests(&self, error: &TransportError, has_received: bool) -> bool {
         let mut done = Vec::new();
         let mut state = lock(&self.state);
@@ -282,16 +292,17 @@ impl TsoStream {
         has_queued
     }
 
-    /// Sends and receives until the stream ends. The error is the cause.
+    /// Sends and receives until the stream ends. The error is the cause. Sets `connection` once it
+    /// is open, and `has_received` after the first response, so that both outlast this future.
     async fn run_stream(
         self: &Arc<Self>,
         guard: &StreamGuard,
-        used: &mut Option<Connection>,
+        connection: &mut Option<Connection>,
         has_received: &mut bool,
     ) -> Result<Infallible, TransportError> {
         let address = self.channel.address();
-        let connection = self.channel.watch_connection(|it| self.set_connecting(it));
-        let connection = &*used.insert(connection.await?);
+        let connecting = self.channel.watch_connection(|it| self.set_connecting(it));
+        let connection = &*connection.insert(connecting.await?);
         let path = self.template.path();
         let dialer = self.channel.dialer();
         let metadata = dialer.metadata(connection, path, self.forward_to.as_deref())?;
@@ -317,11 +328,13 @@ impl TsoStream {
         ))
     }
 
+    /// Takes and encodes the next batch, if one is due. Wakes the task if a batch that is held back
+    /// is due before `wake_at`.
     fn next_batch(&self, writer: &Writer) -> Option<Bytes> {
         let now = self.clock.now();
         // Checked under the lock: a stream that has just broken must not take the batch of its
         // successor.
-        let (batch, due_at) = self.change(|batcher, done| {
+        let (batch, due_at) = self.update_batcher(|batcher, done| {
             if writer.is_over() {
                 return (None, None);
             }
@@ -339,7 +352,7 @@ impl TsoStream {
         let address = self.channel.address();
         let grant = TsoGrant::decode(bytes, address)?;
         let now = self.clock.now();
-        self.change(|batcher, done| batcher.on_reply_at(now, grant, done))
+        self.update_batcher(|batcher, done| batcher.on_reply_at(now, grant, done))
             .map_err(|error| TransportError::Decode {
                 address: address.clone(),
                 message: error.to_string().into(),
@@ -347,30 +360,31 @@ impl TsoStream {
     }
 
     /// Fails the requests that pass their deadline, and wakes the writer when a batch is due.
-    /// Returns an error if the stream must be closed, or `None` if it is idle.
-    async fn watch(&self) -> Option<TransportError> {
+    /// Returns when the stream must be closed. If the stream is idle, `has_task` is cleared, so the
+    /// task must end.
+    async fn watch_deadlines(&self) -> TsoStop {
         loop {
             let now = self.clock.now();
             let (wake_at, writer) = {
                 let mut state = lock(&self.state);
                 if state.batcher.next_deadline().is_some_and(|at| at <= now) {
                     let address = self.channel.address().clone();
-                    return Some(TransportError::Deadline {
+                    return TsoStop::TimedOut(TransportError::Deadline {
                         address,
                         sent: true,
                     });
                 }
                 let idle_at = state.last_used + self.idle_timeout;
-                let used = state.batcher.queued() + state.batcher.outstanding() > 0;
-                if !used && idle_at <= now {
+                let has_requests = state.batcher.queued() + state.batcher.outstanding() > 0;
+                if !has_requests && idle_at <= now {
                     state.has_task = false;
-                    return None;
+                    return TsoStop::Idle;
                 }
                 // A batch that begins later also times out later, so that its timeout need not
                 // wake this task: checking this often is enough.
                 let check_at = match state.batcher.next_deadline() {
                     Some(at) => at,
-                    None if used => now + self.batch_timeout.min(self.idle_timeout),
+                    None if has_requests => now + self.batch_timeout.min(self.idle_timeout),
                     None => idle_at,
                 };
                 let due_at = state.batcher.next_batch_at().unwrap_or(Instant::FAR_FUTURE);
@@ -384,32 +398,34 @@ impl TsoStream {
                 writer.wake();
             }
             self.clock.sleep_until(wake_at, &self.earlier).await;
-            self.expire();
+            self.fail_expired();
         }
     }
 
-    fn expire(&self) {
+    fn fail_expired(&self) {
         let now = self.clock.now();
-        let mut late = Vec::new();
+        let mut expired = Vec::new();
         {
             let mut state = lock(&self.state);
             for ticket in state.deadlines.passed(now) {
-                let waiting = state.batcher.queued();
+                let queued_before = state.batcher.queued();
                 if let Some(waiter) = state.batcher.cancel(ticket) {
-                    let sent = state.batcher.queued() == waiting;
+                    // If the queue has not shrunk, the request was in a batch in flight.
+                    let sent = state.batcher.queued() == queued_before;
                     state.deadlines.remove(waiter.slot);
-                    late.push((waiter, sent));
+                    expired.push((waiter, sent));
                 }
             }
         }
-        for (waiter, sent) in late {
+        for (waiter, sent) in expired {
             let dialer = self.channel.dialer();
             let address = self.channel.address();
             waiter.complete(Err(dialer.timeout_error(address, sent)));
         }
     }
 
-    fn change<R>(
+    /// Changes the batcher under the lock, and then completes the requests that have ended.
+    fn update_batcher<R>(
         &self,
         change: impl FnOnce(&mut TsoBatcher<TimestampWaiter>, &mut Vec<TsoDone<TimestampWaiter>>) -> R,
     ) -> R {

@@ -66,7 +66,7 @@ struct UnaryState {
 #[derive(Clone, Copy, Debug)]
 struct Reconnect {
     at: Instant,
-    /// The least time until the next one.
+    /// The least time until the next replacement.
     interval: Duration,
 }
 
@@ -80,11 +80,11 @@ impl UnaryState {
 pub(crate) struct UnaryRequest {
     pub(crate) path: &'static str,
     pub(crate) body: Bytes,
-    /// The names and values of its own gRPC metadata.
+    /// The names and values of the request's own gRPC metadata.
     pub(crate) metadata: &'static [(&'static str, &'static str)],
-    /// Whether it goes to a store. PD does not accept compressed messages.
+    /// Whether the request goes to a store. PD does not accept compressed messages.
     pub(crate) to_store: bool,
-    /// The server for which the one at the other end forwards it.
+    /// The server to which the receiver forwards the request.
     pub(crate) forward_to: Option<Arc<Endpoint>>,
     /// The [limit](read_limit) of the response, in bytes.
     pub(crate) read_limit: Option<usize>,
@@ -126,19 +126,21 @@ impl UnaryChannel {
         &self.dialer
     }
 
-    /// Leaves a server that may not be the wanted one. The next request opens a new connection,
-    /// first to another address of the host. Does nothing if that has just been done: many requests
-    /// find out at the same time.
+    /// Drops the connection, because it may lead to the wrong server. The next request opens a new
+    /// connection, first to another address of the host. Does nothing shortly after a previous
+    /// replacement, because many requests detect a wrong server at the same time.
     pub(crate) fn reconnect(&self) {
         self.reconnect_with_backoff(RECONNECT_INTERVAL);
     }
 
-    /// The same for PD. While that has no leader, the right server responds like a wrong one to all
-    /// its clients, so the interval grows.
+    /// As [`reconnect`](Self::reconnect), with a growing interval between replacements. While PD
+    /// has no leader, even the right server responds to all its clients like a wrong one.
     pub(crate) fn reconnect_to_pd(&self) {
         self.reconnect_with_backoff(PD_RECONNECT_INTERVAL_MAX);
     }
 
+    /// Drops the connection unless the last replacement is too recent. The interval triples up to
+    /// `interval_max`, and is reset after twice that time without a replacement.
     fn reconnect_with_backoff(&self, interval_max: Duration) {
         let now = Instant::now();
         let mut state = lock(&self.state);
@@ -162,19 +164,19 @@ impl UnaryChannel {
         set_connecting: &impl Fn(bool),
     ) -> Result<(), TransportError> {
         let connection = timeout_at(deadline, self.watch_connection(set_connecting)).await;
-        connection.map_err(|_| self.unsent())?.map(drop)
+        connection.map_err(|_| self.unsent_error())?.map(drop)
     }
 
     /// Claims a request for sending. Fails if it was withdrawn, or its deadline has passed.
     pub(crate) fn claim(&self, claim: &SendClaim, deadline: Instant) -> Result<(), TransportError> {
         if Instant::now() >= deadline || !claim.take() {
-            return Err(self.unsent());
+            return Err(self.unsent_error());
         }
         Ok(())
     }
 
     /// The error of a request that was not sent before its deadline.
-    pub(crate) fn unsent(&self) -> TransportError {
+    pub(crate) fn unsent_error(&self) -> TransportError {
         self.dialer.timeout_error(&self.address, false)
     }
 
@@ -203,6 +205,8 @@ impl UnaryChannel {
         self.send(request, deadline, send).await
     }
 
+    /// Connects if needed, and runs `send` until the deadline. If the error suggests a dead
+    /// connection or a wrong server, the next request uses a new connection.
     async fn send<T>(
         self: &Arc<Self>,
         request: UnaryRequest,
@@ -213,9 +217,9 @@ impl UnaryChannel {
             PathAndQuery,
         ) -> Result<Response<T>, Status>,
     ) -> Result<T, TransportError> {
-        let late = |sent| self.dialer.timeout_error(&self.address, sent);
+        let timeout_error = |sent| self.dialer.timeout_error(&self.address, sent);
         let connection = timeout_at(deadline, self.connection()).await;
-        let connection = connection.map_err(|_| late(false))??;
+        let connection = connection.map_err(|_| timeout_error(false))??;
         // From here on the request may leave the process at any moment.
         let sent_at = Instant::now();
         let to_store = request.to_store;
@@ -248,7 +252,7 @@ impl UnaryChannel {
             Ok(Ok(Ok(response))) => return Ok(response.into_inner()),
             Ok(Ok(Err(error))) => error,
             Ok(Err(panic)) => status::broken(&self.address, panic),
-            Err(_) => late(true),
+            Err(_) => timeout_error(true),
         };
         match error {
             TransportError::Broken { .. } => self.discard(&connection),
@@ -266,8 +270,8 @@ impl UnaryChannel {
         self.watch_connection(|_| ()).await
     }
 
-    /// As [`connection`](Self::connection). If it has to wait, it calls `set_connecting` with `true`
-    /// before that, and with `false` afterwards.
+    /// As [`connection`](Self::connection). If no connection is open, calls `set_connecting` with
+    /// `true` before the wait, and with `false` after it.
     pub(crate) async fn watch_connection(
         self: &Arc<Self>,
         set_connecting: impl Fn(bool),
@@ -291,7 +295,8 @@ impl UnaryChannel {
         connection
     }
 
-    /// Begins an attempt to connect, not too soon after the last one.
+    /// Spawns an attempt to connect, at least [`CONNECT_BACKOFF`] after `failed_at`. After a
+    /// success, the task stays to close the connection when it is idle, unless another task does.
     fn connect(self: &Arc<Self>, failed_at: Option<Instant>) -> Connecting {
         let this = self.clone();
         let (ended, result) = oneshot::channel();
@@ -304,11 +309,11 @@ impl UnaryChannel {
                 .connect_with_window(&this.address, this.window_bytes, &this.tasks)
                 .await;
             this.on_connected(&connected);
-            let is_first =
+            let starts_idle_watch =
                 connected.is_ok() && !std::mem::replace(&mut lock(&this.state).is_watched, true);
             // The caller may have given up.
             let _ = ended.send(connected);
-            if is_first {
+            if starts_idle_watch {
                 let channel = Arc::downgrade(&this);
                 drop(this);
                 Self::close_when_idle(channel).await;
@@ -321,8 +326,7 @@ impl UnaryChannel {
         .boxed()
     }
 
-    /// Closes the connection once it has not been used for as long as connections are kept, and
-    /// has no open call.
+    /// Closes the connection once it has not been used for `idle_timeout`, and has no open call.
     async fn close_when_idle(channel: Weak<Self>) {
         while let Some(this) = channel.upgrade() {
             let idle_at = {
@@ -354,8 +358,9 @@ impl UnaryChannel {
         }
     }
 
-    /// A request on a connection has had no response for `waited`. A new connection is kept: a
-    /// proxy may still be connecting to the server, and would have to begin again.
+    /// Discards a connection on which a request has timed out, if `waited` is at least
+    /// [`SILENCE_MAX`]. A connection younger than `connect_timeout` is kept: a proxy may still be
+    /// connecting to the server, and would have to begin again.
     pub(crate) fn on_timeout(&self, connection: &Connection, waited: Duration) {
         if waited >= SILENCE_MAX && connection.age() >= self.dialer.config().connect_timeout {
             self.discard(connection);

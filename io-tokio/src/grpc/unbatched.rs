@@ -31,6 +31,7 @@ pub(crate) struct UnaryPool {
     /// The number of slots of each connection.
     slots: usize,
     has_large_messages: AtomicBool,
+    /// A counter that rotates the choice among equally loaded connections.
     turn: AtomicUsize,
     /// The index of the connection that is tried first.
     preferred: AtomicUsize,
@@ -41,7 +42,7 @@ pub(crate) struct UnaryPool {
 struct AwaitedResponse<'a> {
     pool: &'a UnaryPool,
     index: usize,
-    /// The time from which the response counts as missing.
+    /// The time from which the response counts as missing. `None` once the response has arrived.
     due: Option<Instant>,
 }
 
@@ -84,7 +85,7 @@ impl UnaryPool {
     ) -> Result<(Bytes, Duration), TransportError> {
         self.note_size(&request.body);
         let began = Instant::now();
-        let index = self.choose();
+        let index = self.choose_connection();
         let (channel, slots) = &self.channels[index];
 
         let mut _slot = None;
@@ -95,7 +96,7 @@ impl UnaryPool {
                 channel.wait_until_open(deadline, set_connecting).await?;
             }
             let acquired = timeout_at(deadline, slots.acquire()).await;
-            _slot = acquired.map_err(|_| channel.unsent())?.ok();
+            _slot = acquired.map_err(|_| channel.unsent_error())?.ok();
         }
         channel.wait_until_open(deadline, set_connecting).await?;
         // A slot often becomes free at the deadline, when the request before it times out.
@@ -120,7 +121,7 @@ impl UnaryPool {
     }
 
     /// The index of the first connection with few requests, so that the others open only under load.
-    fn choose(&self) -> usize {
+    fn choose_connection(&self) -> usize {
         let share = if self.has_large_messages.load(Ordering::Relaxed) {
             1
         } else {

@@ -65,7 +65,7 @@ impl Connector {
     ///
     /// The client drops a stream to abandon it, and repeats its requests on another one. A dropped
     /// stream should discard what it has not delivered, or a repeated raw write may be applied
-    /// late. Streams from [`Target::connect_tcp`] do.
+    /// late. Streams from [`Target::connect_tcp`] discard their undelivered bytes.
     pub fn new<F, S>(open: impl Fn(Target) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = io::Result<S>> + Send + 'static,
@@ -82,8 +82,8 @@ impl Connector {
     }
 
     /// Calls `add` before each gRPC call and each request to PD's HTTP API, replacing an earlier
-    /// function. It must not block. If it fails, the call is not sent. The client retries as after
-    /// a failed connection, and its error has the cause.
+    /// function. `add` must not block. If `add` fails, the call is not sent. The client retries as
+    /// after a failed connection, and the client's error includes the cause.
     ///
     /// Most requests share a few long streams, each of which is one call. A new header value, such
     /// as a renewed token, is sent when a stream is opened again.
@@ -188,7 +188,8 @@ impl Target {
     /// # Dropping the future
     ///
     /// No connection is left behind. A name lookup continues, and later calls for that name share
-    /// it. If it is slow, its result also serves later calls while their own lookup is running.
+    /// the lookup. If the lookup is slow, its result also serves later calls while their own lookup
+    /// is running.
     pub async fn connect_tcp(&self, address: &str) -> io::Result<TcpStream> {
         let connected = self.tcp.connect(address).await;
         connected.map_err(|error| with_context(error, address))

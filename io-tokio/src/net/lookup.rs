@@ -17,7 +17,8 @@ use tokio::time::timeout;
 
 use crate::runtime::sync::lock;
 
-/// The time from which a lookup is slow, unless attempts to connect are short.
+/// The time from which a lookup is slow. If a fifth of the connect timeout is shorter, that applies
+/// instead.
 const SLOW: Duration = Duration::from_secs(1);
 /// The time for which the result of a slow lookup is kept.
 const KEPT_FOR: Duration = Duration::from_secs(600);
@@ -65,9 +66,9 @@ impl NameLookups {
         name: &str,
         on_wait: impl FnOnce(Arc<NameLookup>),
     ) -> io::Result<Vec<SocketAddr>> {
-        let lookup = self.join(name)?;
+        let lookup = self.join_or_start(name)?;
         let result = lookup.result.clone();
-        let ended = match self.kept(name) {
+        let ended = match self.kept_addresses(name) {
             // The name server may be fast again, and know a newer address.
             Some(kept) => {
                 let wait = (self.slow / 10).saturating_sub(lookup.began.elapsed());
@@ -81,13 +82,13 @@ impl NameLookups {
         ended.map_err(io::Error::other)?.map_err(io::Error::other)
     }
 
-    fn kept(&self, name: &str) -> Option<Vec<SocketAddr>> {
+    fn kept_addresses(&self, name: &str) -> Option<Vec<SocketAddr>> {
         let (addresses, ended_at) = lock(&self.names).kept.get(name).cloned()?;
         (ended_at.elapsed() < KEPT_FOR).then_some(addresses)
     }
 
     /// Starts the lookup of a name unless it is running.
-    fn join(self: &Arc<Self>, name: &str) -> io::Result<Arc<NameLookup>> {
+    fn join_or_start(self: &Arc<Self>, name: &str) -> io::Result<Arc<NameLookup>> {
         let mut names = lock(&self.names);
         if let Some(running) = names.pending.get(name) {
             return Ok(running.clone());
@@ -157,13 +158,13 @@ mod tests {
         Arc::get_mut(&mut lookups).unwrap().slow = Duration::MAX;
         let runtime = Runtime::new().unwrap();
         let closed = GATE.lock();
-        let joined = Vec::from_iter((0..30).map(|_| lookups.join("tikv0").unwrap()));
+        let joined = Vec::from_iter((0..30).map(|_| lookups.join_or_start("tikv0").unwrap()));
         drop(closed);
         for lookup in joined {
             let found = runtime.block_on(lookup.result.clone()).unwrap();
             assert_eq!(found.unwrap()[0].port(), 0);
         }
-        assert_eq!(lookups.kept("tikv0"), None);
+        assert_eq!(lookups.kept_addresses("tikv0"), None);
         assert_eq!(port(&runtime, &lookups), 1);
     }
 
@@ -174,7 +175,7 @@ mod tests {
         // With this timeout, every lookup is slow.
         let lookups = NameLookups::new(|_| numbered(&GATE, &COUNT), Duration::ZERO);
         let runtime = Runtime::new().unwrap();
-        let mut running = lookups.join("tikv0").unwrap();
+        let mut running = lookups.join_or_start("tikv0").unwrap();
         for number in 0..3 {
             runtime.block_on(running.result.clone()).unwrap().unwrap();
             let _closed = GATE.lock();
@@ -183,6 +184,6 @@ mod tests {
         }
         lookups.on_ended("other".into(), SLOW, &Ok(Vec::new()));
         lookups.on_ended("other".into(), SLOW, &Err("unknown".into()));
-        assert_eq!(lookups.kept("other"), None);
+        assert_eq!(lookups.kept_addresses("other"), None);
     }
 }

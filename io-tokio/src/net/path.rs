@@ -21,7 +21,9 @@ pub(crate) struct NetworkPath {
 
 #[derive(Debug, Default)]
 struct AddressRotation {
+    /// The index of the host's IP address to try first, modulo the number of addresses.
     first: usize,
+    /// Whether an attempt has begun since `first` last changed.
     is_tried: bool,
 }
 
@@ -63,8 +65,9 @@ impl NetworkPath {
         }
     }
 
-    /// Records that a connection has had no response for `waited`. A firewall or a NAT that has
-    /// dropped its state has probably dropped that of the other connections too.
+    /// Records that a connection has had no response for `waited`. If a firewall or a NAT has
+    /// dropped this connection's state, it has probably dropped the state of the other connections
+    /// too.
     pub(crate) fn on_timeout(&self, waited: Duration) {
         let since = Instant::now().checked_sub(waited);
         self.silent_since.send_modify(|it| *it = since.max(*it));

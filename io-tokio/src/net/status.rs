@@ -140,7 +140,7 @@ const NO_STATUS: [&str; 3] = [
 /// The advice for a response that is not gRPC.
 pub(crate) const NOT_GRPC_HINT: &str = "the server may be a web server or a proxy";
 
-/// Whether the status was made in this process. A server's has no source.
+/// Whether the status was made in this process. A status from a server has no source error.
 fn is_local_error(status: &Status) -> bool {
     if status.source().is_some() {
         return true;
@@ -148,7 +148,7 @@ fn is_local_error(status: &Status) -> bool {
     let is_missing = |start: &&str| status.message().starts_with(start);
     match status.code() {
         Code::Cancelled => true,
-        // Also for HTTP status 404, which means the same.
+        // tonic also uses this code for HTTP status 404, which means the same.
         Code::Unimplemented => false,
         _ => NO_STATUS.iter().any(is_missing),
     }

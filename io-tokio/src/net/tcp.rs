@@ -73,9 +73,10 @@ impl Tcp {
 
         let stream = stream.into_inner();
         stream.set_nodelay(true)?;
-        // Without these, the kernel retransmits a request long after the client has repeated it on
-        // another connection, even on a closed socket. They are set after connecting, because the
-        // user timeout would limit that, too.
+        // Without a zero linger time and a user timeout, the kernel retransmits a request long
+        // after the client has repeated it on another connection, even on a closed socket. The
+        // options are set after connecting, because the user timeout would also limit the time to
+        // connect.
         let socket = SockRef::from(&stream);
         socket.set_linger(Some(Duration::ZERO))?;
         // Some sandboxes lack the option. Keepalive finds a dead peer there, later.

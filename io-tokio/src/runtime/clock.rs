@@ -39,7 +39,8 @@ impl Clock {
     }
 }
 
-/// Once a test has paused a clock, tokio looks for one in a thread-local, and panics without it.
+/// Reads tokio's clock, or the system's clock if the thread has lost tokio's context. Once a test
+/// has paused a clock, tokio looks for the clock in a thread-local, and panics if that is gone.
 fn tokio_now() -> tokio::time::Instant {
     if thread_end::has_tokio_context() {
         tokio::time::Instant::now()

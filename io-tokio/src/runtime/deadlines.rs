@@ -50,7 +50,8 @@ impl<K: Copy> Deadlines<K> {
         self.first
     }
 
-    /// The values whose deadlines have passed. They stay in their slots until they are removed.
+    /// The values whose deadlines have passed. They stay in their slots until they are removed. A
+    /// scan also moves [`first`](Self::first) to the earliest deadline that has not passed.
     pub(crate) fn passed(&mut self, now: Instant) -> Vec<K> {
         if self.first > now {
             return Vec::new();

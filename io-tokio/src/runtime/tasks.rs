@@ -20,7 +20,7 @@ tokio::task_local! {
 /// Whether the current task is of a driver, and not of the application.
 #[cfg(feature = "metrics")]
 #[inline]
-pub(crate) fn is_in_task() -> bool {
+pub(crate) fn is_in_driver_task() -> bool {
     IN_TASK.try_with(|()| ()).is_ok()
 }
 
@@ -44,7 +44,8 @@ impl Tasks {
         }
     }
 
-    /// A set within this one: stopping this one stops it too, and not the other way round.
+    /// Creates a child set. Stopping the parent stops the child, but stopping the child does not
+    /// stop the parent.
     pub(crate) fn child(&self) -> Self {
         Tasks {
             stop: self.stop.child_token(),
@@ -98,7 +99,8 @@ impl Tasks {
         self.stop.cancel();
     }
 
-    /// Ends a stream that none of these tasks owns with `last`, when the set is stopped.
+    /// Wraps a stream that is polled outside of these tasks. When the set is stopped, the stream
+    /// yields `last` and ends.
     pub(crate) fn until_stopped<S: Stream>(
         self,
         items: S,

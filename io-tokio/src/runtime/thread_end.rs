@@ -84,7 +84,8 @@ pub(crate) fn is_ending() -> bool {
     IS_ENDING.get()
 }
 
-/// Whether the thread still has the context of tokio.
+/// Whether the thread still has the context of tokio. If so, creates tokio's marker. Otherwise
+/// records that the thread is ending.
 pub(crate) fn has_tokio_context() -> bool {
     if Library::Tokio.is_intact() {
         return true;
@@ -118,8 +119,9 @@ pub(crate) fn in_destructor<T>(act: impl FnOnce() -> T) -> T {
             IS_ENDING.set(false);
         }
     }
-    let is_known = || Library::Histograms.is_marked() || is_ending() || is_in_runtime();
-    if !cfg!(feature = "metrics") || is_known() {
+    let is_thread_state_known =
+        || Library::Histograms.is_marked() || is_ending() || is_in_runtime();
+    if !cfg!(feature = "metrics") || is_thread_state_known() {
         return act();
     }
     IS_ENDING.set(true);

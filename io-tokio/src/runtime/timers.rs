@@ -41,7 +41,8 @@ impl Timers {
         }
     }
 
-    /// Replies at `until`, or at once if the driver is closed. Returns the number of the sleep.
+    /// Replies at `until`, or at once if the driver is closed. Returns the number of the sleep. A
+    /// closed driver returns 0, which no sleep has.
     pub(crate) fn start(&self, until: Instant, reply: Responder) -> u64 {
         let mut state = lock(&self.state);
         if state.closed {
@@ -63,7 +64,7 @@ impl Timers {
 
     pub(crate) fn cancel(&self, until: Instant, number: u64) {
         let cancelled = lock(&self.state).sleeps.remove(&(until, number));
-        // Not under the lock: it may wake a task.
+        // The responder is dropped outside of the lock, because that may wake a task.
         drop(cancelled);
     }
 

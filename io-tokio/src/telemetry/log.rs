@@ -7,8 +7,8 @@ use tikv_core::driver::{Event, Instant};
 #[cfg(feature = "tracing")]
 use crate::runtime::thread_end::{self, Library};
 
-/// Allows one warning per second of a kind that an outage causes for each transaction, or for each
-/// change feed.
+/// Limits some kinds of warnings to one per second. An outage would otherwise cause such a warning
+/// for each transaction, or for each change feed.
 #[derive(Debug, Default)]
 pub(crate) struct Throttle {
     // For each kind of event, the first second in which it is logged as a warning again.
@@ -18,7 +18,8 @@ pub(crate) struct Throttle {
 }
 
 impl Throttle {
-    /// Whether an event repeats one of the same second.
+    /// Records an event. Returns whether its kind is throttled and has already occurred in this
+    /// second.
     pub(crate) fn is_repeated(&self, event: &Event, now: impl FnOnce() -> Instant) -> bool {
         let next_second = match event {
             Event::LocksLeft { .. } => &self.locks_left,
@@ -226,8 +227,8 @@ pub(crate) fn write(event: &Event, is_repeated: bool) {
     }
 }
 
-/// A string field with a text from outside the client. An escaped one is passed for display, since
-/// subscribers escape the backslashes of strings.
+/// A string field with a text from outside the client. If the text needed escaping, it is passed as
+/// a `Display` value, since subscribers escape the backslashes of strings.
 #[cfg(feature = "tracing")]
 fn text(exact: &str) -> Box<dyn tracing::Value> {
     let escaped = tikv_core::error::Escaped::new(exact).to_string();

@@ -47,7 +47,7 @@ pub(crate) enum PoolEvent<'a> {
     Broken { conn: usize },
     /// The task of a connection has panicked.
     Panicked,
-    /// The connections were closed, which began at this time.
+    /// The connections were closed. The value is the time at which closing began.
     Recycled(Instant),
 }
 

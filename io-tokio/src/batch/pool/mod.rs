@@ -40,13 +40,13 @@ use crate::telemetry::stats::IoStats;
 /// that hangs leaves an entry for each request of this period.
 const ABANDONED_TTL_WITHOUT_LIMIT: Duration = Duration::from_secs(20);
 
-/// Connections to one store that share a queue. They open with the first request and close when
-/// none has come for a while; the pool itself stays.
+/// Connections to one store that share a queue. The connections open with the first request, and
+/// close after `idle_timeout` without a request. The pool itself stays.
 #[derive(Debug)]
 pub(crate) struct Pool {
     id: u64,
     address: Arc<str>,
-    /// The store to which the one at the other end forwards all requests.
+    /// The store to which the store at `address` forwards all requests.
     forward_to: Option<Arc<Endpoint>>,
     dialer: Arc<Dialer>,
     clock: Clock,
@@ -69,6 +69,7 @@ struct PoolState {
     wake_at: Instant,
     /// The tasks of the open connections, which stop together. `None` while there are none.
     connections: Option<Tasks>,
+    /// The earliest time at which [`Pool::reconnect`] replaces the connections again.
     reconnect_from: Instant,
     closed: bool,
 }
@@ -88,7 +89,7 @@ pub(crate) struct Submission {
 pub(crate) struct ResponseWaiter {
     reply: Responder,
     queued_at: Instant,
-    /// Its index in the deadlines.
+    /// The request's slot in [`PoolState::deadlines`].
     slot: u32,
 }
 
@@ -96,13 +97,13 @@ pub(crate) struct ResponseWaiter {
 #[derive(Default)]
 struct FollowUps {
     /// Whether to start the maintenance task.
-    maintain: bool,
-    connect: SmallVec<[Link; 4]>,
-    wake: SmallVec<[Arc<Writer>; 4]>,
+    start_maintenance: bool,
+    links_to_connect: SmallVec<[Link; 4]>,
+    writers_to_wake: SmallVec<[Arc<Writer>; 4]>,
     /// Whether to wake the maintenance task for an earlier deadline.
-    notify: bool,
+    wake_maintenance: bool,
     /// The calls whose requests have begun to wait for a connection.
-    unconnected: Vec<Waker>,
+    callers_to_wake: Vec<Waker>,
 }
 
 /// Requests that have ended, to be completed once the lock is released.
@@ -164,7 +165,8 @@ impl Pool {
         self.id
     }
 
-    /// Queues a request. It ends at its deadline at the latest.
+    /// Queues a request, which ends at its deadline at the latest. An idle pool starts to connect.
+    /// If the request is rejected, its responder gets the error at once and there is no ticket.
     pub(crate) fn push(self: &Arc<Self>, submission: Submission) -> Option<Ticket> {
         let now = self.clock.now();
         let mut state = lock(&self.state);
@@ -172,15 +174,15 @@ impl Pool {
         if is_idle {
             state.connections = Some(self.tasks.child());
         }
-        let mut unconnected = None;
+        let mut caller_waker = None;
         if !state.is_connected() {
-            unconnected = submission.reply.set_connecting(true);
+            caller_waker = submission.reply.set_connecting(true);
         }
         let pushed = state.enqueue(now, submission);
-        let mut follow_ups = state.follow_ups(now);
-        follow_ups.maintain = is_idle;
-        if let Some(waker) = unconnected {
-            follow_ups.unconnected.push(waker);
+        let mut follow_ups = state.take_follow_ups(now);
+        follow_ups.start_maintenance = is_idle;
+        if let Some(waker) = caller_waker {
+            follow_ups.callers_to_wake.push(waker);
         }
         let is_head = state.mux.queued() == 1;
         drop(state);
@@ -188,7 +190,7 @@ impl Pool {
         if is_head {
             self.note(now, PoolEvent::HeadArrived);
         }
-        self.follow_up(follow_ups);
+        self.run_follow_ups(follow_ups);
         match pushed {
             Ok(ticket) => Some(ticket),
             Err(Rejected(entry, error)) => {
@@ -226,20 +228,20 @@ impl Pool {
         if let Some(cancelled) = &cancelled {
             state.deadlines.remove(cancelled.completion.slot);
         }
-        let follow_ups = state.follow_ups(now);
+        let follow_ups = state.take_follow_ups(now);
         drop(state);
 
         if let Some(cancelled) = &cancelled {
             self.note_ended(now, &cancelled.completion, sent_at, Outcome::Cancelled);
         }
-        self.follow_up(follow_ups);
+        self.run_follow_ups(follow_ups);
         // The waiter is dropped outside of the lock, because that may wake a task.
         cancelled.is_some()
     }
 
     /// The next frame for the writer of a connection.
     pub(crate) fn poll_frame(self: &Arc<Self>, link: Link) -> Option<RequestFrame> {
-        let (frame, now, event) = self.change(&mut Vec::new(), |mux, now, ended| {
+        let (frame, now, event) = self.update_mux(&mut Vec::new(), |mux, now, ended| {
             let pending = mux.queued();
             let sent_before = mux.stats().sent;
             let frame = mux.poll_frame(now, link, ended)?;
@@ -258,7 +260,7 @@ impl Pool {
     pub(crate) fn receive(self: &Arc<Self>, link: Link, frame: &mut SplitFrame, ended: &mut Ended) {
         let conn = link.connection();
         let mut cancelled = Vec::new();
-        let event = self.change(ended, |mux, at, ended| {
+        let event = self.update_mux(ended, |mux, at, ended| {
             let mut before = *mux.stats();
             let tikv_send_time_ns = frame.tikv_send_time_ns;
             if IS_MEASURED {
@@ -284,8 +286,9 @@ impl Pool {
         }
     }
 
-    /// The connection is open; `writer` is woken when it has a frame to send.
-    /// Returns `false` if it is no longer wanted.
+    /// Records that a connection has opened, so that queued requests no longer count as connecting.
+    /// `writer` is woken when there is a frame to send. Returns `false` if the connection is no
+    /// longer wanted.
     pub(crate) fn on_connected(&self, link: Link, writer: Arc<Writer>) -> bool {
         let mut state = lock(&self.state);
         let was_connected = state.is_connected();
@@ -328,18 +331,18 @@ impl Pool {
         }
         self.dialer.path(&self.address).skip_address();
         // The empty change completes the failed requests, and reconnects for the queued ones.
-        self.change(&mut ended, |_, _, _| ());
+        self.update_mux(&mut ended, |_, _, _| ());
         self.note(self.metrics_now(), PoolEvent::Recycled(now));
     }
 
     pub(crate) fn on_connect_failed(self: &Arc<Self>, link: Link, message: &Arc<str>) {
-        self.change(&mut Vec::new(), |mux, now, ended| {
+        self.update_mux(&mut Vec::new(), |mux, now, ended| {
             mux.on_connect_failed(now, link, message, ended);
         });
     }
 
     pub(crate) fn on_broken(self: &Arc<Self>, link: Link, error: &TransportError) {
-        self.change(&mut Vec::new(), |mux, now, ended| {
+        self.update_mux(&mut Vec::new(), |mux, now, ended| {
             mux.on_broken(now, link, error, ended)
         });
     }
@@ -389,12 +392,12 @@ impl Pool {
                 state.wake_at
             };
             self.clock.sleep_until(wake_at, &self.earlier).await;
-            self.expire();
+            self.fail_expired();
         }
     }
 
     /// Fails the requests that have passed their deadline.
-    fn expire(self: &Arc<Self>) {
+    fn fail_expired(self: &Arc<Self>) {
         let now = self.clock.now();
         let mut expired = Vec::new();
         let follow_ups = {
@@ -407,9 +410,9 @@ impl Pool {
                     expired.push((cancelled, sent_at));
                 }
             }
-            state.follow_ups(now)
+            state.take_follow_ups(now)
         };
-        self.follow_up(follow_ups);
+        self.run_follow_ups(follow_ups);
         for (cancelled, sent_at) in expired {
             let error = self.dialer.timeout_error(&self.address, cancelled.sent);
             self.note_ended(now, &cancelled.completion, sent_at, Outcome::Failed(&error));
@@ -417,7 +420,8 @@ impl Pool {
         }
     }
 
-    /// Adds its counters to `stats`. The store counts while its connections are open or opening.
+    /// Adds the pool's counters to `stats`. The store counts while its connections are open or
+    /// opening.
     pub(crate) fn add_stats(&self, stats: &mut IoStats) {
         let state = lock(&self.state);
         stats.queued += state.mux.queued();
@@ -433,8 +437,9 @@ impl Pool {
         watches.extend(state.mux.completions().filter_map(|it| it.reply.watch()));
     }
 
-    /// Changes the multiplexer and runs the follow-up work.
-    fn change<R>(
+    /// Changes the multiplexer under the lock. Then runs the follow-up work, and completes and
+    /// removes all requests in `ended`.
+    fn update_mux<R>(
         self: &Arc<Self>,
         ended: &mut Ended,
         change: impl FnOnce(&mut Mux<ResponseWaiter>, Instant, &mut Ended) -> R,
@@ -445,34 +450,34 @@ impl Pool {
         for done in ended.iter() {
             state.deadlines.remove(done.completion.slot);
         }
-        let follow_ups = state.follow_ups(now);
+        let follow_ups = state.take_follow_ups(now);
         drop(state);
 
-        self.follow_up(follow_ups);
+        self.run_follow_ups(follow_ups);
         self.note_done(now, ended);
         complete_all(ended);
         result
     }
 
-    fn follow_up(self: &Arc<Self>, follow_ups: FollowUps) {
-        for writer in follow_ups.wake {
+    fn run_follow_ups(self: &Arc<Self>, follow_ups: FollowUps) {
+        for writer in follow_ups.writers_to_wake {
             writer.wake();
         }
-        if follow_ups.maintain {
+        if follow_ups.start_maintenance {
             self.tasks.spawn(self.clone().run_maintenance());
         }
-        for waker in follow_ups.unconnected {
+        for waker in follow_ups.callers_to_wake {
             waker.wake();
         }
-        if !follow_ups.connect.is_empty() {
+        if !follow_ups.links_to_connect.is_empty() {
             let connections = lock(&self.state).connections.clone();
-            for link in follow_ups.connect {
+            for link in follow_ups.links_to_connect {
                 if let Some(connections) = &connections {
                     connections.spawn(stream::run(self.clone(), link, connections.clone()));
                 }
             }
         }
-        if follow_ups.notify {
+        if follow_ups.wake_maintenance {
             self.earlier.notify_one();
         }
     }
@@ -501,25 +506,27 @@ impl PoolState {
         Ok(ticket)
     }
 
-    fn follow_ups(&mut self, now: Instant) -> FollowUps {
+    /// Takes the pending work from the multiplexer. Also brings `wake_at` forward to the next
+    /// deadline, and marks queued requests as connecting if they wait for a new connection.
+    fn take_follow_ups(&mut self, now: Instant) -> FollowUps {
         let mut follow_ups = FollowUps::default();
         while let Some(link) = self.mux.poll_connect(now) {
-            follow_ups.connect.push(link);
+            follow_ups.links_to_connect.push(link);
         }
         // These requests were queued behind a connection that has broken since.
-        if !follow_ups.connect.is_empty() && !self.is_connected() {
+        if !follow_ups.links_to_connect.is_empty() && !self.is_connected() {
             let queued = self.mux.completions();
             let wakers = queued.filter_map(|waiter| waiter.reply.set_connecting(true));
-            follow_ups.unconnected.extend(wakers);
+            follow_ups.callers_to_wake.extend(wakers);
         }
         while let Some(link) = self.mux.poll_wake() {
             let writer = &self.writers[link.connection()];
-            follow_ups.wake.push(writer.clone());
+            follow_ups.writers_to_wake.push(writer.clone());
         }
         let next = self.next_deadline();
         if next < self.wake_at {
             self.wake_at = next;
-            follow_ups.notify = true;
+            follow_ups.wake_maintenance = true;
         }
         follow_ups
     }

@@ -23,7 +23,7 @@ pub(super) struct StreamProbe {
 /// The last probe of a stream.
 #[derive(Clone, Copy)]
 struct SentProbe {
-    /// The start of the silence that caused it.
+    /// The start of the silence that caused the probe.
     silent_since: Instant,
     expires: Instant,
 }
@@ -38,18 +38,18 @@ impl StreamProbe {
     /// Sends a probe whenever the stream has been silent for the keepalive interval. Returns if
     /// a probe gets no response.
     ///
-    /// The probe may wait behind a slow upload or download. So it has the keepalive timeout, or
-    /// until the last deadline of the requests before it if that is later.
+    /// The probe may wait behind a slow upload or download. So the probe expires after the
+    /// keepalive timeout, or at the last deadline of the earlier requests, whichever is later.
     pub(super) async fn watch(&self, pool: &Pool, link: Link, writer: &Writer) {
         plant!(SilentStreamKept => std::future::pending().await);
         let config = pool.dialer.config();
         let clock = pool.clock;
         let interval = config.keepalive_interval;
-        let mut probed: Option<SentProbe> = None;
+        let mut last_probe: Option<SentProbe> = None;
         loop {
             let now = clock.now();
             let silence = pool.silence(link);
-            let wake_at = match (silence, probed) {
+            let wake_at = match (silence, last_probe) {
                 (None, _) => now + interval,
                 (Some(silence), Some(probe)) if probe.silent_since == silence.since => {
                     if probe.expires <= now {
@@ -60,7 +60,7 @@ impl StreamProbe {
                 (Some(silence), _) if now < silence.since + interval => silence.since + interval,
                 (Some(silence), _) => {
                     let expires = silence.last_deadline.max(now + config.keepalive_timeout);
-                    probed = Some(SentProbe {
+                    last_probe = Some(SentProbe {
                         silent_since: silence.since,
                         expires,
                     });

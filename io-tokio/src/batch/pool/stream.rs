@@ -101,6 +101,8 @@ async fn lost_while_idle(pool: &Pool, link: Link, connection: &Connection) {
     }
 }
 
+/// Opens the stream, and delivers its responses until it ends. If the stream can't be opened, the
+/// next connection begins at another IP address of the host.
 async fn receive(
     pool: &Arc<Pool>,
     link: Link,

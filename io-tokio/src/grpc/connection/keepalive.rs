@@ -13,7 +13,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use crate::config::GrpcConfig;
 use crate::net::path::NetworkPath;
 
-/// Counts the open calls of a connection. hyper sends no ping without one.
+/// Counts the open calls of a connection. hyper sends no ping while no call is open.
 #[derive(Debug)]
 pub(super) struct Calls {
     created_at: Instant,
@@ -42,7 +42,8 @@ impl Calls {
         self.created_at.elapsed()
     }
 
-    /// hyper postpones its ping whenever a call takes data, even if that was received long before.
+    /// Records that a call has taken data. hyper then postpones its ping, even if the data was
+    /// received long before.
     pub(super) fn on_consumed(&self) {
         let nanos = self.age().as_nanos() as u64;
         self.consumed_at.store(nanos, Ordering::Relaxed);
@@ -70,8 +71,9 @@ impl Calls {
         }
     }
 
-    /// The connection accepts no more calls, as after `GOAWAY`. hyper may send no ping for the last
-    /// one, so only their deadlines and the user timeout limit the open calls.
+    /// Records that the connection accepts no more calls, as after `GOAWAY`. hyper may send no ping
+    /// for the last call, so the open calls are limited only by their deadlines and TCP's user
+    /// timeout.
     pub(super) fn on_draining(&self) {
         self.is_draining.store(true, Ordering::SeqCst);
     }
@@ -115,7 +117,8 @@ impl Keepalive {
         self.pinged_in = None;
     }
 
-    /// The byte stream has failed. A timeout is that of a ping, or the equal user timeout of TCP.
+    /// Handles a failure of the byte stream. A timeout is reported to the network path. It comes
+    /// from a ping or from TCP's user timeout, which have the same length.
     pub(super) fn on_error(&self, error: &io::Error) {
         if error.kind() == io::ErrorKind::TimedOut {
             self.path.on_timeout(self.timeout);

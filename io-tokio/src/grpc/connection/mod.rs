@@ -1,10 +1,11 @@
 //! One HTTP/2 connection, and the gRPC calls on it.
 //!
-//! It never reconnects. When the last handle and the last call are gone, its tasks stop at once and
-//! drop the byte stream, so that nothing more is delivered.
+//! A connection never reconnects. When the last handle and the last call are gone, its tasks stop
+//! at once and drop the byte stream, so that nothing more is delivered.
 //!
-//! It runs hyper's connection itself, without tonic's `Channel`: the driver must stop a connection
-//! at once, count any progress as a sign of life, and know when the server has responded.
+//! This module runs hyper's connection itself, without tonic's `Channel`: the driver must stop a
+//! connection at once, count any progress as a sign of life, and know when the server has
+//! responded.
 
 mod keepalive;
 mod transport;
@@ -47,11 +48,11 @@ const FRAME_BYTES_MAX: u32 = 1 << 20;
 /// The lowest limit on the size of frames that HTTP/2 allows.
 const FRAME_BYTES_MIN: u32 = 16 << 10;
 const FRAMES_PER_WINDOW: u32 = 32;
-/// The largest window of HTTP/2. The connection has it, so that a stream that is not read blocks
-/// only itself.
+/// The largest window of HTTP/2. It is used as the connection-level window, so that a stream that
+/// is not read blocks only itself.
 const WINDOW_BYTES_MAX: u32 = 0x7FFF_FFFF;
-/// hyper only sends the pings. It would time out on one that waits behind a slow upload, so
-/// [`Keepalive`] decides.
+/// A timeout that never expires. hyper would time out on a ping that waits behind a slow upload, so
+/// hyper only sends the pings, and [`Keepalive`] decides when the peer is dead.
 const PING_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 pub(super) const AGENT: &str = concat!("tikv-rust/", env!("CARGO_PKG_VERSION"));
 /// The largest message that gRPC's header can describe. A compressed one may not expand beyond it.
@@ -165,7 +166,7 @@ impl Connection {
         self.shared.calls.open()
     }
 
-    /// The time since any call has received data, or else the age.
+    /// The time since any call has received data, or the connection's age if no call has.
     pub(crate) fn silence(&self) -> Duration {
         self.shared.calls.consumed_at().elapsed()
     }
@@ -185,7 +186,7 @@ impl Connection {
         self.path().may_have_lost(self.shared.calls.consumed_at())
     }
 
-    /// Whether it accepts no more calls.
+    /// Whether the connection accepts no more calls.
     pub(crate) fn is_closed(&self) -> bool {
         self.sender.is_closed()
     }
@@ -228,8 +229,9 @@ impl Service<Request<Body>> for Connection {
                 Err(error) => return Err(error.into_error().into()),
             };
 
-            remove_details(response.headers_mut());
-            // tonic would read an error page as a message. Without one, it maps the status.
+            remove_status_details(response.headers_mut());
+            // tonic would read an error page as a message. If the body is empty, tonic maps the
+            // HTTP status to a gRPC status.
             if response.status() != StatusCode::OK {
                 return Ok(response.map(|_| Body::empty()));
             }
@@ -285,7 +287,7 @@ impl http_body::Body for ResponseBody {
         if let Some(Ok(frame)) = &mut frame
             && let Some(trailers) = frame.trailers_mut()
         {
-            remove_details(trailers);
+            remove_status_details(trailers);
         }
         Poll::Ready(frame)
     }
@@ -302,7 +304,7 @@ fn check_content_type(headers: &HeaderMap) -> Result<(), String> {
 }
 
 /// tonic panics if the details of a status are not Base64. The client does not use them.
-fn remove_details(headers: &mut HeaderMap) {
+fn remove_status_details(headers: &mut HeaderMap) {
     plant!(StreamPanicNotReported => Default::default());
     headers.remove("grpc-status-details-bin");
 }

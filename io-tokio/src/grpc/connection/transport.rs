@@ -63,7 +63,9 @@ impl Transport {
         (transport, receiver)
     }
 
-    fn poll<T>(
+    /// Polls an operation of the byte stream. A panic or an expired keepalive becomes an error.
+    /// Each error also goes to the keepalive timer, and to the handshake if that still waits.
+    fn poll_stream<T>(
         &mut self,
         cx: &mut Context<'_>,
         operation: impl FnOnce(Pin<&mut BoxStream>, &mut Context<'_>) -> Poll<io::Result<T>>,
@@ -102,8 +104,8 @@ impl Transport {
         }
     }
 
-    /// A write that succeeds at once only fills a buffer. One that was blocked shows that the peer
-    /// receives.
+    /// Counts a write as progress if it was blocked before, which shows that the peer receives. A
+    /// write that succeeds at once only fills a buffer.
     fn on_write<T>(&mut self, polled: Poll<T>) -> Poll<T> {
         if self.is_write_blocked && polled.is_ready() {
             self.keepalive.on_progress();
@@ -127,7 +129,7 @@ impl AsyncRead for Transport {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
-        ready!(self.poll(cx, |stream, cx| stream.poll_read(cx, buf)))?;
+        ready!(self.poll_stream(cx, |stream, cx| stream.poll_read(cx, buf)))?;
         self.on_read(&buf.filled()[before..]);
         Poll::Ready(Ok(()))
     }
@@ -139,7 +141,7 @@ impl AsyncWrite for Transport {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let polled = self.poll(cx, |stream, cx| stream.poll_write(cx, buf));
+        let polled = self.poll_stream(cx, |stream, cx| stream.poll_write(cx, buf));
         self.on_write(polled)
     }
 
@@ -148,7 +150,7 @@ impl AsyncWrite for Transport {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let polled = self.poll(cx, |stream, cx| stream.poll_write_vectored(cx, bufs));
+        let polled = self.poll_stream(cx, |stream, cx| stream.poll_write_vectored(cx, bufs));
         self.on_write(polled)
     }
 
@@ -157,10 +159,10 @@ impl AsyncWrite for Transport {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll(cx, AsyncWrite::poll_flush)
+        self.poll_stream(cx, AsyncWrite::poll_flush)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll(cx, AsyncWrite::poll_shutdown)
+        self.poll_stream(cx, AsyncWrite::poll_shutdown)
     }
 }

@@ -28,7 +28,7 @@ pub(super) struct KeptPipe(Arc<OnceLock<Arc<Pipe>>>);
 
 impl KeptPipe {
     /// Reads the file, or returns the bytes of the pipe. Fails with [`io::ErrorKind::WouldBlock`]
-    /// if that has not ended yet.
+    /// if the pipe has not ended yet.
     pub(super) fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         if let Some(pipe) = self.0.get() {
             pipe.read_again();
@@ -47,7 +47,7 @@ struct Pipe {
     /// `None` until the pipe has ended.
     read: Mutex<Option<io::Result<Vec<u8>>>>,
     has_ended: Condvar,
-    /// Whether a thread reads it, or waits for its next writer.
+    /// Whether a thread reads the pipe, or waits for its next writer.
     has_reader: AtomicBool,
 }
 
@@ -66,7 +66,8 @@ enum PipeId {
 }
 
 impl Pipe {
-    /// The pipe that a path names. Begins to read it if it is new.
+    /// The pipe that a path names. If the pipe is new, begins to read it, and blocks for up to
+    /// [`FIRST_WAIT`] until it ends.
     fn at(path: &Path) -> io::Result<Option<Arc<Pipe>>> {
         let id = PipeId::of(path);
         let mut recent = lock(&RECENT);
@@ -141,7 +142,7 @@ impl Pipe {
         Ok(())
     }
 
-    /// Whether it has ended without any contents. New options then try the next writer.
+    /// Whether the pipe has ended without any contents. New options then try the next writer.
     fn has_failed(&self) -> bool {
         let read = lock(&self.read);
         read.as_ref()

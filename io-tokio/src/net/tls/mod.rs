@@ -20,9 +20,10 @@ use super::connector::BoxStream;
 ///
 /// Files are read again for each new connection, so certificates can be renewed while the client
 /// runs. A file may have up to 16 MiB, with comments and other sections. All certificates of a
-/// bundle are used, and a damaged one is an error that gives its line. An intact one that can't be
-/// an authority is skipped, and named if a server's issuer is unknown. The client's certificate
-/// comes first, before its issuers; of several keys, the one that fits it is used.
+/// bundle are used, and a damaged one is an error that gives its line. If an intact certificate
+/// can't be an authority, it is skipped, and the error for a server with an unknown issuer names
+/// it. The client's certificate comes first, before its issuers. If there are several keys, the key
+/// that fits the client's certificate is used.
 ///
 /// A file may be a pipe, such as a FIFO or `/dev/stdin`. The process keeps its contents for all
 /// clients and for all options that name it, until a FIFO is written again. The first read blocks
@@ -31,14 +32,14 @@ use super::connector::BoxStream;
 /// dropped.** To avoid that, read the pipe yourself and pass its bytes.
 ///
 /// The client uses the default `CryptoProvider` of rustls if the process has one. Otherwise it uses
-/// **this project's own provider** over ring, which fixes to the providers of rustls do not reach.
-/// It installs no provider, and turns on none in the application's rustls. To use a stock one,
-/// enable its feature of `rustls`, and call for example
+/// **this project's own provider** over ring. Fixes to the providers of rustls do not reach this
+/// provider. The client installs no provider, and enables none in the application's rustls. To use
+/// a stock provider, enable its feature of `rustls`, and call for example
 /// `rustls::crypto::ring::default_provider().install_default()` before you connect.
 ///
 /// A server's certificate must be of X.509 version 3, must not have `CA:TRUE`, and needs its host
-/// as a subject alternative name. The client's key is not encrypted. With ring, it is RSA (2048,
-/// 3072 or 4096 bits), ECDSA (P-256 or P-384) or Ed25519.
+/// as a subject alternative name. The client's key must not be encrypted. With ring, the key must
+/// be RSA (2048, 3072 or 4096 bits), ECDSA (P-256 or P-384) or Ed25519.
 ///
 /// ```
 /// use tikv::{Config, Tls};

@@ -43,8 +43,8 @@ impl CallTypes {
     pub(super) fn record(&self, series: &Series, ended: &EndedCall) {
         let call = ended.call;
         let time = ended.time;
-        let is_known = COMMON_CALLS.contains(&call) || read(&self.0).contains(call);
-        if !is_known {
+        let is_type_listed = COMMON_CALLS.contains(&call) || read(&self.0).contains(call);
+        if !is_type_listed {
             write(&self.0).insert(call);
         }
         series.count(&CALLS, [call, ended.result.name()], 1);

@@ -41,8 +41,9 @@ pub(super) struct Stores {
 
 #[derive(Debug, Default)]
 struct Readings {
+    /// The values of the gauges, by client id.
     of_clients: BTreeMap<usize, BTreeMap<GaugeId, u64>>,
-    /// The same values by gauge, each with its client.
+    /// The same values by gauge, as `(value, client)`, so that the last entry is the maximum.
     of_gauges: BTreeMap<GaugeId, BTreeSet<(u64, usize)>>,
 }
 

@@ -113,12 +113,14 @@ struct History {
 
 #[derive(Clone, Debug, Default)]
 struct ConnectionHistory {
+    /// The number of requests sent on the connection.
     tracked: u64,
+    /// The number of sent requests that have been counted as ended.
     retired: u64,
-    /// The time since which it waits for a frame.
+    /// The time since which the connection waits for a frame.
     receiving_since: Instant,
     is_broken: bool,
-    /// The first attempt to reopen it since it broke.
+    /// The first attempt to reopen the connection since it broke.
     reopening_since: Option<Instant>,
 }
 
@@ -189,8 +191,8 @@ impl PoolMeter {
         }
     }
 
-    /// Sets the gauges of the connections, given the addresses of the known stores. Those of a store
-    /// that has left are reset once, and then left to the idle timeout.
+    /// Sets the gauges of the connections, given the addresses of the known stores. If a store has
+    /// left the cluster, its gauges are reset once, and then left to the recorder's idle timeout.
     pub(crate) fn refresh(&self, readings: &[ConnectionReading], known: &BTreeSet<Arc<str>>) {
         let is_connected = readings
             .iter()
@@ -212,7 +214,8 @@ impl PoolMeter {
         }
     }
 
-    /// Sets the gauges of the connections. All states are 0 after the pool `is_closed`.
+    /// Sets the gauges of the connections. If `is_closed`, all states are 0. Also counts the
+    /// requests that have ended since the last reading.
     pub(crate) fn record_connections(&self, readings: &[ConnectionReading], is_closed: bool) {
         for (conn, reading) in readings.iter().enumerate() {
             let id = if self.forward_to.is_some() {
@@ -330,7 +333,7 @@ impl PoolMeter {
         }
     }
 
-    /// Passes the labels of a stream.
+    /// Calls `record` with the labels `target`, `conn` and `forward` of a stream.
     fn with_labels(&self, conn: usize, record: impl FnOnce([&str; 3])) {
         let forward = if self.forward_to.is_some() { "1" } else { "0" };
         record([&self.target, &decimal(conn as u64), forward]);
@@ -353,8 +356,8 @@ const STATES: [(ConnectionStatus, &str); 4] = [
     (ConnectionStatus::TransientFailure, "TRANSIENT_FAILURE"),
 ];
 
-/// The refreshes, one a second, after which a store has left. A new store is unknown until a client
-/// next lists the stores.
+/// The number of refreshes, one per second, after which an unknown store counts as removed. A new
+/// store is unknown until a client next lists the stores.
 const ABSENCES_MAX: u32 = 60;
 
 /// The latency above which the tail histograms record (client-go: `batchSendTailLatThreshold`).

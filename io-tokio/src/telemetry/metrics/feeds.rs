@@ -100,6 +100,7 @@ impl Feeds {
         }
     }
 
+    /// Changes the readings, and exports the new maximum and sums.
     fn update(&self, series: &Series, change: impl FnOnce(&mut FeedReadings)) {
         let mut feeds = lock(&self.0);
         change(&mut feeds);
@@ -110,7 +111,8 @@ impl Feeds {
     }
 }
 
-/// Keeps the counter of final errors, also without a feed: one may fail before its first reading.
+/// Keeps the counter of final errors, even if no feed is known: a feed may fail before its first
+/// reading.
 pub(super) fn keep_alive(series: &Series) {
     series.count(&ERRORS, ["final"], 0);
 }

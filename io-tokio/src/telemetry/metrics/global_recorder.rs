@@ -33,8 +33,8 @@ impl RecorderId {
     }
 }
 
-/// Finds the global recorder, if this thread's recorder differs from that of its last check. It
-/// then waits for a short-lived thread, which happens once or twice in most programs.
+/// Finds the global recorder, if this thread's recorder differs from that of its last check. The
+/// search blocks on a short-lived thread, which happens once or twice in most programs.
 pub(super) fn detect() {
     let current = metrics::with_recorder(RecorderId::of);
     if current.is_global() {

@@ -81,7 +81,7 @@ impl<H> CachedHandle<H> {
 #[inline]
 fn may_have_context() -> bool {
     // An ending thread may have lost the subscriber's thread-locals.
-    !tasks::is_in_task() || thread_end::is_ending() || is_in_span()
+    !tasks::is_in_driver_task() || thread_end::is_ending() || is_in_span()
 }
 
 #[cfg(feature = "tracing")]
@@ -91,7 +91,7 @@ fn is_in_span() -> bool {
         && tracing::dispatcher::get_default(|it| it.current_span().id().is_some())
 }
 
-/// Without that feature, the tasks of the driver enter no span.
+/// Without the feature `tracing`, the tasks of the driver enter no span.
 #[cfg(not(feature = "tracing"))]
 fn is_in_span() -> bool {
     false

@@ -54,16 +54,18 @@ struct KeyWithHandles {
 }
 
 thread_local! {
-    /// Sorted by the address of their cache. It is gone when the thread ends, and borrowed if the
-    /// recorder itself has called the client. Keys are then built anew.
-    static OF_THREAD: RefCell<Vec<KeysOfThread>> = const { RefCell::new(Vec::new()) };
+    /// This thread's keys, sorted by the address of their cache. The list is gone when the thread
+    /// ends, and already borrowed if the recorder itself has called the client. In both cases, keys
+    /// are built anew.
+    static THREAD_KEYS: RefCell<Vec<KeysOfThread>> = const { RefCell::new(Vec::new()) };
 }
 
 impl KeyCache {
-    /// Calls `act` with a key and its handles, if this thread has it. Returns whether it did.
+    /// Calls `act` with a key and its handles, if this thread has the key. Returns whether `act`
+    /// was called.
     #[inline]
     pub(super) fn with(&self, id: SeriesId, act: impl Fn(&Key, &mut Handles)) -> bool {
-        let found = OF_THREAD.try_with(|caches| {
+        let found = THREAD_KEYS.try_with(|caches| {
             let mut caches = caches.try_borrow_mut().ok()?;
             let index = self.search(&caches).ok()?;
             let (_, entry) = caches[index]
@@ -78,12 +80,13 @@ impl KeyCache {
     /// Adds a key for this thread.
     pub(super) fn insert(&self, id: SeriesId, key: Key) {
         let shared = get_or_insert(&mut lock(&self.0), id, Arc::new(key)).clone();
-        _ = OF_THREAD.try_with(|caches| {
+        _ = THREAD_KEYS.try_with(|caches| {
             let Ok(mut caches) = caches.try_borrow_mut() else {
                 return;
             };
             if self.search(&caches).is_err() {
-                // A driver cannot remove its keys from other threads, so the next one does that.
+                // A driver cannot remove its keys from other threads, so the next driver removes
+                // them.
                 caches.retain(|it| it.cache.strong_count() > 0);
             }
             let index = self.search(&caches).unwrap_or_else(|index| {
@@ -161,6 +164,6 @@ mod tests {
         let kept = filled();
         (0..10).for_each(|_| assert!(has_key(&filled())));
         assert!(has_key(&kept));
-        assert_eq!(OF_THREAD.with_borrow(Vec::len), 2);
+        assert_eq!(THREAD_KEYS.with_borrow(Vec::len), 2);
     }
 }

@@ -150,7 +150,8 @@ impl Metrics {
 }
 
 impl Drop for Metrics {
-    /// Another driver with the same labels would keep the last values alive.
+    /// Resets the gauges. Otherwise another driver with the same labels would keep the last values
+    /// alive.
     fn drop(&mut self) {
         self.stores.clear(&self.series);
         self.gc.clear(&self.series);
