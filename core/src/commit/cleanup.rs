@@ -1,6 +1,7 @@
 //! Commits or rolls back the locks of a transaction whose outcome is decided, in the background.
 //!
-//! It holds keys only, no values. Other transactions resolve any lock that it fails to remove.
+//! The task holds keys only, no values. Other transactions resolve any lock that it fails to
+//! remove.
 
 use std::sync::Arc;
 

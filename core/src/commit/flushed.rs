@@ -38,7 +38,8 @@ pub(crate) struct FlushedLocks {
 }
 
 impl FlushedLocks {
-    /// Commits or rolls back all locks. Each region counts as progress.
+    /// Commits or rolls back all locks, and broadcasts the outcome to the stores. Each region
+    /// counts as progress.
     ///
     /// # Errors
     ///
@@ -59,13 +60,13 @@ impl FlushedLocks {
         broadcast(call.io(), cluster, Duration::ZERO, status(false));
         let labelled = call.options().or_source(REQUEST_SOURCE);
         let step = call.step_with(&labelled, budget::UNLIMITED);
-        self.end_all(&step, cluster, outcome).await?;
+        self.end_without_broadcasts(&step, cluster, outcome).await?;
         broadcast(call.io(), cluster, GRACE, status(true));
         Ok(())
     }
 
     /// As [`end`](Self::end), without broadcasts.
-    pub(super) async fn end_all(
+    pub(super) async fn end_without_broadcasts(
         &self,
         call: &Call<'_>,
         cluster: &Arc<Cluster>,

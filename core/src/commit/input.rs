@@ -77,7 +77,7 @@ pub(crate) struct CommitInput {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Commit,
-    /// They only check that no pessimistic lock was lost, and are rolled back.
+    /// The prewrites only check that no pessimistic lock was lost, and are rolled back.
     CheckLocks,
 }
 
@@ -97,8 +97,8 @@ impl CommitInput {
         self.for_update_ts != OPTIMISTIC
     }
 
-    /// Whether TiKV prewrites one of its keys without looking for a rollback record. See
-    /// `txn::resolver::late_prewrites`.
+    /// Whether TiKV prewrites one of the transaction's keys without looking for a rollback record.
+    /// See `txn::resolver::late_prewrites`.
     pub(super) fn ignores_rollbacks(&self) -> bool {
         plant!(SettleTrustsUnlockedKeys => false);
         let is_unchecked =

@@ -2,8 +2,8 @@
 //! that is certain to conflict fails before anything is sent.
 //!
 //! Optimistic transactions use them if [`local_latches`](crate::config::TxnConfig::local_latches)
-//! is set. Other clients do not see them: TiKV detects all conflicts, latches only some earlier.
-//! (client-go: `latch.LatchesScheduler`)
+//! is set. Other clients do not see them: TiKV detects all conflicts, and latches only detect some
+//! of them earlier. (client-go: `latch.LatchesScheduler`)
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -63,7 +63,7 @@ impl Latches {
         mut keys: Vec<Key>,
     ) -> Result<Latched> {
         if keys.len() > self.newest_max {
-            // It would block all other commits for too long.
+            // So large a commit would block all other commits for too long.
             keys.clear();
         }
         self.check(&keys, start_ts)?;
@@ -101,7 +101,8 @@ impl Latches {
 }
 
 impl Latched {
-    /// Releases the latches after a commit. Transactions that began before it fail.
+    /// Releases the latches after a commit. Also records the commit, so that transactions that
+    /// began before it fail on these keys.
     pub(crate) fn release_committed(self, commit_ts: Timestamp) {
         let mut newest = self.latches.newest.lock();
         if newest.len() + self.permits.len() > self.latches.newest_max {

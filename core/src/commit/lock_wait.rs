@@ -2,21 +2,29 @@
 //!
 //! Readers cannot bypass the locks of an async commit, and TiKV's deadlock detector does not see a
 //! waiting prewrite. A commit that validates its reads has such locks too, and counts as async
-//! here. The first row that applies gives the [`Rule`]:
+//! here. The first row that applies decides, in most cases through a [`Rule`]:
 //!
-//! | commit | has waited | rule |
+//! | commit | has waited | decision |
 //! |---|---|---|
+//! | it yields to locks, and meets a [busy key](find_busy_key_lock) | any time | write conflict |
 //! | its caller has stopped waiting | half of the progress timeout | `Fail` |
 //! | async with locks; pessimistic, extended by a heartbeat or with a long TTL | 2 s | `GiveUp` |
 //! | not async, or no locks yet; pessimistic or above 32 MiB | any time | `KeepAlive` |
 //! | another transaction is waiting for its locks | any time | `GiveUp` |
-//! | it has locks, and waits for a [busy key](of_busy_key) | any time | `GiveUp` |
+//! | it has locks, and waits for a busy key | any time | `GiveUp` |
 //! | any other | any time | `LetExpire` |
 //!
+//! With `KeepAlive` and `LetExpire`, the prewrite waits for the lock. Then its deadline decides:
+//!
+//! | time until the deadline | decision |
+//! |---|---|
+//! | [at most the last round trip](is_too_late_to_resend) | time out without another request |
+//! | any other, or no deadline | resend |
+//!
 //! Optimistic commits wait only for older transactions. So in a cycle of waits, a pessimistic
-//! transaction waits for one of them. That commit finds the waiter in its store's list, and gives
-//! up. The holder of a busy key may also wait in a read, which no list shows. But it nearly always
-//! commits, so the wait for it would end in a conflict anyway.
+//! transaction waits for an optimistic commit. That commit finds the waiter in its store's list,
+//! and gives up. The holder of a busy key may also wait in a read, which no list shows. But that
+//! holder nearly always commits, so the wait for its lock would end in a conflict anyway.
 //!
 //! The numbers are details that may change. With `LetExpire`, the locks of an optimistic commit
 //! expire after their TTL: 3 s, or up to `txn.lock_ttl` if it is large (`txn::lock::ttl`).
@@ -47,7 +55,9 @@ const WAITERS_INTERVAL_BEHIND_COMMIT: Duration = Duration::from_millis(100);
 pub(super) struct WaitingCommit {
     pub(super) start_ts: Timestamp,
     pub(super) is_pessimistic: bool,
-    /// Whether it is async or validated.
+    /// Whether the lock of a busy key is a write conflict at once.
+    pub(super) yields_to_locks: bool,
+    /// Whether the commit is async, or validates its reads.
     pub(super) blocks_readers: bool,
     pub(super) bytes: usize,
     /// The time without progress after which the commit is stopped, if its caller has stopped
@@ -98,9 +108,10 @@ impl WaitingCommit {
     }
 }
 
-/// A pessimistic lock that shows that transactions queue for its key: the key has passed on from
-/// the `last` holder, or the lock has less than the usual TTL, like those that `transact` takes.
-pub(super) fn of_busy_key<'a>(
+/// Finds a pessimistic lock that shows that transactions queue for its key: the key has passed on
+/// from the `last` holder, or the lock has less than the usual TTL, like those that `transact`
+/// takes.
+pub(super) fn find_busy_key_lock<'a>(
     locks: &'a [TxnLock],
     last: Option<&TxnLock>,
     usual_ttl: Duration,
@@ -115,6 +126,13 @@ pub(super) fn of_busy_key<'a>(
     })
 }
 
+/// Whether a blocked prewrite should time out instead of being resent. A prewrite that is in flight
+/// at the deadline would make the commit undetermined. `round_trip` is the duration of the last
+/// resend, if there was one.
+pub(super) fn is_too_late_to_resend(time_left: Duration, round_trip: Option<Duration>) -> bool {
+    round_trip.is_some_and(|round_trip| time_left <= round_trip)
+}
+
 /// The state that the prewrites and the heartbeats of one commit share.
 #[derive(Default)]
 pub(super) struct LockWaits {
@@ -124,9 +142,10 @@ pub(super) struct LockWaits {
     is_extended: bool,
     /// Whether a prewrite has locked its keys.
     pub(super) has_locks: bool,
-    /// Whether a transaction is waiting for its locks, or it has met the lock of a busy key.
+    /// Whether a transaction is waiting for the commit's locks, or the commit has met the lock of a
+    /// busy key.
     pub(super) may_be_in_cycle: bool,
-    /// The time at which it last looked for waiters.
+    /// The time at which the commit last looked for waiters.
     checked_at: Instant,
     /// The lock for which the commit has followed [`Rule::GiveUp`].
     pub(super) given_up_for: Option<TxnLock>,
@@ -141,7 +160,7 @@ impl LockWaits {
     }
 
     /// Decides whether a batch that `lock` blocks looks for the commit's waiters now. If so, the
-    /// other batches do not. It then returns the interval of these checks, which is also the
+    /// other batches do not, and the result is the interval of these checks, which is also the
     /// maximum age of a cached list of waiters: the commit may have seen an older list already.
     pub(super) fn begin_check_for_waiters(
         &mut self,
@@ -163,6 +182,16 @@ impl LockWaits {
             self.checked_at = now;
         }
         is_due.then_some(interval)
+    }
+
+    /// Handles the `lock` of a busy key. A commit that yields to locks fails with a write conflict.
+    /// Any other commit is from now on treated as part of a cycle of waits.
+    pub(super) fn on_busy_key(&mut self, commit: WaitingCommit, lock: &TxnLock) -> Result<()> {
+        if commit.yields_to_locks {
+            return Err(lock_conflict(lock, commit.start_ts));
+        }
+        self.may_be_in_cycle = true;
+        Ok(())
     }
 
     /// Applies the [`Rule`] to a batch that `lock` blocks. Its wait began at `since`.
@@ -213,7 +242,7 @@ mod tests {
         ] {
             let locks = [lock("k", 2, op, ttl_ms)];
             let last = last.map(|(key, txn)| lock(key, txn, op, ttl_ms));
-            let found = of_busy_key(&locks, last.as_ref(), Duration::from_secs(30));
+            let found = find_busy_key_lock(&locks, last.as_ref(), Duration::from_secs(30));
             assert_eq!(found.is_some(), is_busy, "{op:?}, {ttl_ms}, {last:?}");
         }
     }
@@ -222,6 +251,7 @@ mod tests {
     fn a_commit_with_locks_looks_for_waiters_at_growing_intervals() {
         let commit = WaitingCommit {
             start_ts: 1.into(),
+            yields_to_locks: false,
             is_pessimistic: false,
             blocks_readers: true,
             bytes: 1,
@@ -271,6 +301,7 @@ mod tests {
                 blocks_readers: kind.contains("async"),
                 bytes,
                 start_ts: 1.into(),
+                yields_to_locks: false,
                 progress_timeout: kind.contains("abandoned").then(|| Duration::from_secs(20)),
             };
             let waits = LockWaits {

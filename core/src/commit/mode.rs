@@ -28,11 +28,11 @@ pub(crate) struct AllowedModes {
 /// The facts about a transaction, besides its mutations, that rule out both modes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Exclusions {
-    /// Its locks were flushed, so it has no prewrites.
+    /// The transaction's locks were flushed, so it has no prewrites.
     pub(super) is_pipelined: bool,
-    /// It fails after the prewrites, so they must not commit it.
+    /// The transaction fails after the prewrites, so they must not commit it.
     pub(super) has_refuted_assertion: bool,
-    /// It is serializable, and validates its reads after the prewrites.
+    /// The transaction is serializable, and validates its reads after the prewrites.
     pub(super) validates_reads: bool,
     /// `settle` would need its `max_commit_ts`, and the token was taken before that was known.
     pub(super) has_early_token: bool,
@@ -143,7 +143,8 @@ impl PrewriteProgress {
         !self.modes.by_prewrites() && !self.one_phase_lost
     }
 
-    /// Returns the modes of the next request. One without all mutations rules out one-phase commit.
+    /// Returns the modes of the next request. A request without all mutations rules out one-phase
+    /// commit.
     pub(super) fn on_request(&mut self, is_whole: bool) -> AllowedModes {
         self.modes.one_phase &= is_whole;
         self.one_phase_tried |= self.modes.one_phase;

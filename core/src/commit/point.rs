@@ -120,13 +120,13 @@ impl CommitPoint {
     /// result.
     pub(super) fn has_lost_prewrites(&self) -> bool {
         let state = self.state.lock();
-        (PRIMARY + 1..state.parts.len()).any(|part| state.of(part) == PartState::Lost)
+        (PRIMARY + 1..state.parts.len()).any(|part| state.part_state(part) == PartState::Lost)
     }
 
     /// Whether an attempt at these parts may have been executed with an unknown result.
     pub(super) fn may_be_applied(&self, parts: &CommitParts) -> bool {
         let state = self.state.lock();
-        (parts.indexes.iter()).any(|part| state.of(*part) == PartState::Lost)
+        (parts.indexes.iter()).any(|part| state.part_state(*part) == PartState::Lost)
     }
 
     /// Records that no attempt at these parts was executed, or ever will be.
@@ -214,7 +214,7 @@ impl CommitGuard for CommitPoint {
 
 impl PointState {
     /// The state of a part, including the attempts that are kept open.
-    fn of(&self, part: usize) -> PartState {
+    fn part_state(&self, part: usize) -> PartState {
         if self.open.iter().any(|open| open.indexes.contains(&part)) {
             return PartState::Lost;
         }
@@ -223,7 +223,7 @@ impl PointState {
 
     fn is_incomplete(&self) -> bool {
         plant!(UnansweredIsFailed => true);
-        (0..self.parts.len()).any(|part| self.of(part) == PartState::Missing)
+        (0..self.parts.len()).any(|part| self.part_state(part) == PartState::Missing)
     }
 
     fn change(&mut self, parts: &CommitParts, change: impl Fn(PartState) -> PartState) {
@@ -354,7 +354,7 @@ mod tests {
                 assert!(point.forbid().is_err() && point.may_be_applied(&commit));
                 point.on_open_ended(attempt, end);
             }
-            assert_eq!(point.state.lock().of(PRIMARY), expected, "{ends:?}");
+            assert_eq!(point.state.lock().part_state(PRIMARY), expected, "{ends:?}");
             assert_eq!(point.forbid().is_ok(), expected == PartState::Missing);
         }
     }

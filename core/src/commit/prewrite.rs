@@ -128,8 +128,8 @@ pub(super) fn check_age(age: Duration, config: &TxnConfig) -> Result<()> {
 }
 
 /// The request that locks these mutations, and may commit them in these modes. `txn_size` is the
-/// number of the transaction's keys in the region. Too high is safe; too low lets others clean up
-/// only a part.
+/// number of the transaction's keys in the region. A number that is too high is safe. If it is too
+/// low, other transactions clean up only some of the locks.
 pub(crate) fn request(
     mutations: &Mutations,
     items: &[usize],

@@ -65,7 +65,8 @@ impl SafePointCheck {
         }
     }
 
-    /// Whether the transaction is too old to pass the check without a response from PD.
+    /// Whether the transaction is old enough for GC to have removed its records. An old transaction
+    /// passes only on a recent safe point, either cached or from PD.
     pub(super) fn is_old(&self, now: Instant) -> bool {
         self.cluster.oracle.age_of(self.start_ts, now) > AGE_WITHOUT_PD_MAX
     }

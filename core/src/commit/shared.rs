@@ -8,14 +8,25 @@ use crate::task::{KeyQueues, QueuePermit};
 
 /// The view of a running commit for a call that stops waiting.
 pub(super) trait AwaitedCommit: Send + Sync {
-    /// Forbids the commit. If it continues instead, the error is its commit timestamp, or zero.
-    fn try_forbid(&self) -> Result<(), Timestamp>;
+    /// Forbids the commit, unless it has to continue.
+    fn try_forbid(&self) -> ForbidOutcome;
 
     /// The error, with the token, of a call that ends with `cause` while the commit continues.
     fn undetermined(&self, commit_ts: Timestamp, cause: Error) -> Error;
 
     /// Adds to a timeout what the commit waits for.
     fn explain(&self, timeout: Error, now: Instant) -> Error;
+}
+
+/// The result of [`AwaitedCommit::try_forbid`].
+pub(super) enum ForbidOutcome {
+    /// The transaction is not committed, and will not be.
+    Forbidden,
+    /// The commit has had no failure. It continues for the other calls, even if it could still be
+    /// forbidden.
+    Healthy,
+    /// The transaction may be committed already, at this timestamp if it is not zero.
+    MayBeCommitted(Timestamp),
 }
 
 /// The result of [`SharedCommit::stop`].
@@ -43,7 +54,7 @@ impl SharedCommits {
     }
 
     /// Joins the queue of a start timestamp. A commit is at the head of its queue while calls wait
-    /// for it, so a later permit waits for that time.
+    /// for it, so a later permit waits until no call does.
     pub(crate) fn enter(&self, start_ts: Timestamp) -> QueuePermit {
         self.0.enter(start_ts.as_u64().to_be_bytes().into())
     }
@@ -53,8 +64,8 @@ impl SharedCommits {
 pub(crate) struct SharedCommit {
     state: Mutex<SharedCommitState>,
     pub(super) all: SharedCommits,
-    /// Whether its keys need not commit together, so that none may delay the others. It then takes
-    /// no latches, and fails instead of sending requests to several regions.
+    /// Whether its keys need not commit together, so that none may delay the others. The commit
+    /// then takes no latches, and fails instead of sending requests to several regions.
     pub(crate) has_unrelated_keys: bool,
 }
 
@@ -77,7 +88,7 @@ impl SharedCommit {
         is_allowed
     }
 
-    /// Whether it has its latches and its locks, and sends requests.
+    /// Whether the commit has its latches and its locks, and sends requests.
     pub(crate) fn has_begun(&self) -> bool {
         matches!(*self.state.lock(), SharedCommitState::Begun(_))
     }
@@ -99,7 +110,8 @@ impl SharedCommit {
         self.forbid(|commit, commit_ts| commit.undetermined(commit_ts, cause.clone()))
     }
 
-    /// Forbids the commit. If it continues instead, `to_error` gets it and its commit timestamp.
+    /// Forbids the commit. If it continues instead, `to_error` gets the commit and its timestamp,
+    /// which is zero if unknown.
     fn forbid<E>(
         &self,
         to_error: impl FnOnce(&dyn AwaitedCommit, Timestamp) -> E,
@@ -107,9 +119,11 @@ impl SharedCommit {
         plant!(GroupCommitsWithdrawn => Ok(()));
         let mut state = self.state.lock();
         if let SharedCommitState::Begun(commit) = &*state {
-            return commit
-                .try_forbid()
-                .map_err(|commit_ts| to_error(&**commit, commit_ts));
+            return match commit.try_forbid() {
+                ForbidOutcome::Forbidden => Ok(()),
+                ForbidOutcome::Healthy => Err(to_error(&**commit, Timestamp::ZERO)),
+                ForbidOutcome::MayBeCommitted(commit_ts) => Err(to_error(&**commit, commit_ts)),
+            };
         }
         *state = SharedCommitState::Forbidden;
         Ok(())

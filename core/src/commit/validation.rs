@@ -10,7 +10,8 @@ use crate::dispatch::ScanCursor;
 use crate::plant;
 use crate::txn::read_set::{Observed, ReadSet, ValidationPlan};
 
-/// Plans the validation of a commit. `None`: it locks all that it has read, and commits as usual.
+/// Plans the validation of a commit. Returns `None` if the transaction locks all keys that it has
+/// read, and so needs no validation.
 pub(super) fn plan(
     input: &CommitInput,
     mut reads: ReadSet,
@@ -48,7 +49,8 @@ pub(super) fn waits_for(start_ts: Timestamp, holder: Timestamp) -> bool {
     holder < start_ts
 }
 
-/// The conflict on a key that was read. `holder` has locked it, or is zero if it has changed.
+/// The conflict on a key that was read. `holder` is the transaction that has locked the key, or
+/// zero if the value has changed.
 pub(super) fn read_changed(input: &CommitInput, key: Key, holder: Timestamp) -> Error {
     Error::WriteConflict(Box::new(WriteConflict {
         reason: ConflictReason::ReadChanged,

@@ -11,7 +11,7 @@ use super::Committer;
 use crate::base::{Committed, DeadlineExceeded, Error, Instant, Result, Timestamp, Why};
 use crate::commit::input::token_of;
 use crate::commit::phase::undetermined;
-use crate::commit::shared::{AwaitedCommit, SharedCommit};
+use crate::commit::shared::{AwaitedCommit, ForbidOutcome, SharedCommit};
 use crate::driver::Io;
 use crate::task::{Dropped, QueuePermit, until};
 use crate::txn::unattended::Abandoned;
@@ -79,12 +79,13 @@ impl Drop for CallerGuard {
 }
 
 impl Committer {
-    /// Lets further calls wait for this commit, before it runs. It counts as awaited until the
-    /// result is dropped.
+    /// Lets further calls wait for this commit, before it runs. The commit counts as awaited until
+    /// the returned permit is dropped.
     pub(super) fn share(self: &Arc<Self>, shared: &SharedCommit) -> QueuePermit {
         let awaited = shared.all.enter(self.start_ts);
         if !shared.begin(self.clone()) {
-            // It still runs, to remove the pessimistic locks that it has taken over.
+            // A forbidden commit still runs, to remove the pessimistic locks that it has taken
+            // over.
             _ = self.point.forbid();
         }
         awaited
@@ -125,16 +126,18 @@ impl Committer {
 }
 
 impl AwaitedCommit for Committer {
-    fn try_forbid(&self) -> Result<(), Timestamp> {
+    fn try_forbid(&self) -> ForbidOutcome {
         let is_healthy = self
             .task
             .oldest()
             .is_some_and(|task| task.last_cause.is_none());
-        // A healthy commit goes on for the other calls, even if it could still be forbidden.
         if is_healthy {
-            return Err(Timestamp::ZERO);
+            return ForbidOutcome::Healthy;
         }
-        self.point.forbid()
+        match self.point.forbid() {
+            Ok(()) => ForbidOutcome::Forbidden,
+            Err(commit_ts) => ForbidOutcome::MayBeCommitted(commit_ts),
+        }
     }
 
     fn undetermined(&self, commit_ts: Timestamp, cause: Error) -> Error {

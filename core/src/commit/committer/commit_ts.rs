@@ -15,7 +15,9 @@ use crate::plant;
 use crate::telemetry::metrics::Measure;
 
 impl Committer {
-    /// As [`commit_ts`](Self::commit_ts), after a backoff if a store rejected an earlier one.
+    /// Fetches the timestamp for the commit of the primary, and runs the application's check. If a
+    /// store has rejected an earlier timestamp, this backs off first, or fails if the commit
+    /// validates its reads.
     pub(super) async fn next_commit_ts(
         &self,
         rounds: &mut Call<'_>,
@@ -25,7 +27,7 @@ impl Committer {
         let was_rejected = above > self.start_ts;
         if was_rejected {
             if self.validation.is_some() {
-                // Its reads are valid only at the timestamp that was rejected.
+                // The reads are valid only at the timestamp that was rejected.
                 let primary = self.input.mutations.primary_key();
                 return Err(validation::read_changed(
                     &self.input,
@@ -40,7 +42,7 @@ impl Committer {
             rounds.back_off(BackoffKind::CommitTsLag, cause).await?;
         }
 
-        let commit_ts = self.commit_ts(rounds, above).await?;
+        let commit_ts = self.enter_second_phase(rounds, above).await?;
         self.run_commit_check(commit_ts)?;
         Ok(match self.validation {
             Some(_) => CommitEvent::CommitTsToValidate(commit_ts),
@@ -58,30 +60,51 @@ impl Committer {
         checked.unwrap_or_else(|payload| Err(Error::panicked(&*payload)))
     }
 
-    /// A new timestamp above `above`, if the transaction is not too old for one.
+    /// Records that only the primary can commit the transaction now, and fetches a timestamp.
+    async fn enter_second_phase(&self, call: &Call<'_>, above: Timestamp) -> Result<Timestamp> {
+        if !self.point.has_lost_prewrites() {
+            self.point.decide_by_primary();
+            return self.commit_ts(call, above).await;
+        }
+
+        // After GC, TiKV does not report that a lost prewrite has committed this transaction.
+        let mut call = call.step(self.timestamp_budget_ms());
+        let checked = self.input.safe_point_check().verify(&call).await;
+        checked.map_err(|error| undetermined(self.start_ts, Timestamp::ZERO, error))?;
+        // Only now is it certain that no prewrite has committed the transaction.
+        self.point.decide_by_primary();
+        self.timestamp_above(&mut call, above, None).await
+    }
+
+    /// Checks the safe point, and fetches a new timestamp above `above`.
+    pub(super) async fn commit_ts(&self, call: &Call<'_>, above: Timestamp) -> Result<Timestamp> {
+        let mut call = call.step(self.timestamp_budget_ms());
+
+        // After GC, TiKV does not report a conflict with a newer commit, such as a deletion.
+        let check = self.input.safe_point_check();
+        let mut prefetched = None;
+        if check.may_wait(call.now()) {
+            prefetched = Some(check.verify_beside_timestamp(&mut call).await?);
+        }
+        self.timestamp_above(&mut call, above, prefetched).await
+    }
+
+    /// The backoff budget for a timestamp, which covers the allowed lag of PD's clock.
+    fn timestamp_budget_ms(&self) -> u32 {
+        let max_lag = self.input.commit_after.max_lag.as_millis();
+        budget::TSO_MS.max(u32::try_from(max_lag).unwrap_or(u32::MAX))
+    }
+
+    /// Fetches timestamps until one is above `above`. Fails if the transaction is too old.
     ///
     /// If another client has read at a future version, a store may require a timestamp that PD has
     /// not reached yet. This then waits for PD's clock.
-    pub(super) async fn commit_ts(&self, call: &Call<'_>, above: Timestamp) -> Result<Timestamp> {
-        let max_lag = self.input.commit_after.max_lag.as_millis();
-        let max_lag = u32::try_from(max_lag).unwrap_or(u32::MAX);
-        let mut call = call.step(budget::TSO_MS.max(max_lag));
-
-        // After GC, TiKV reports neither a conflict with a newer commit, such as a deletion, nor
-        // that a lost prewrite has committed this transaction.
-        let check = self.input.safe_point_check();
-        let has_lost_prewrites = self.point.has_lost_prewrites();
-        if has_lost_prewrites {
-            let checked = check.verify(&call).await;
-            checked.map_err(|error| undetermined(self.start_ts, Timestamp::ZERO, error))?;
-        }
-        // Only now is it certain that no prewrite has committed the transaction.
-        self.point.decide_by_primary();
-        let mut prefetched = None;
-        if !has_lost_prewrites && check.may_wait(call.now()) {
-            prefetched = Some(check.verify_beside_timestamp(&mut call).await?);
-        }
-
+    async fn timestamp_above(
+        &self,
+        call: &mut Call<'_>,
+        above: Timestamp,
+        mut prefetched: Option<Timestamp>,
+    ) -> Result<Timestamp> {
         let after = self.input.commit_after;
         // The locks require a commit timestamp above `for_update_ts`, which may be ahead of PD.
         let above = above.max(after.commit_ts).max(self.input.for_update_ts);
@@ -89,7 +112,7 @@ impl Committer {
         loop {
             let ts = match prefetched.take() {
                 Some(ts) => ts,
-                None => self.input.cluster.oracle.timestamp(&mut call).await?,
+                None => self.input.cluster.oracle.timestamp(call).await?,
             };
             lag.on_timestamp(ts > above);
             after.check_lag(ts)?;
@@ -107,7 +130,7 @@ impl Committer {
             };
             let timer = call.timer();
             let waited = call.back_off(BackoffKind::CommitTsLag, cause).await;
-            timer.stop(&call, Measure::CommitTimestampLag);
+            timer.stop(call, Measure::CommitTimestampLag);
             waited?;
         }
     }

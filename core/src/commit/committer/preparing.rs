@@ -94,8 +94,8 @@ impl Committer {
 
     /// Runs the checks that would be too late after the prewrites. Returns `min_commit_ts`.
     ///
-    /// It comes from a new timestamp, so that every commit that was already visible or acknowledged
-    /// is ordered before this one.
+    /// Unless causal consistency suffices, `min_commit_ts` comes from a new timestamp, so that
+    /// every commit that was already visible or acknowledged is ordered before this one.
     async fn before_commit_by_prewrites(&self, call: &Call<'_>) -> Result<Timestamp> {
         let oracle = &self.input.cluster.oracle;
         let for_update_ts = self.input.for_update_ts;
@@ -154,8 +154,8 @@ impl Committer {
     /// Lets the prewrites commit the transaction during the next `window`.
     ///
     /// TiKV calculates their commit timestamp, so the application can only check its upper bound.
-    /// If it rejects the bound, the plan falls back to two-phase commit, which checks the exact
-    /// timestamp. Only a panic of the check is an error.
+    /// If the application rejects the bound, the plan falls back to two-phase commit, which checks
+    /// the exact timestamp. Only a panic of the check is an error.
     fn allow_commit_by_prewrites(&self, plan: &mut PrewritePlan, window: Duration) -> Result<()> {
         let limited = plan.params.with_safe_window(plan.txn_age, window);
         match self.run_commit_check(limited.max_commit_ts) {

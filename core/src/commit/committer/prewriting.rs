@@ -7,7 +7,7 @@ use super::{Committer, planted};
 use crate::backoff::budget;
 use crate::base::{BackoffKind, CommitMode, Error, Instant, Mutex, Result, Timestamp, Why, boxed};
 use crate::call::{Call, TxnStage};
-use crate::commit::lock_wait::of_busy_key;
+use crate::commit::lock_wait::{find_busy_key_lock, is_too_late_to_resend};
 use crate::commit::mode::{AllowedModes, PrewriteOutcome, PrewriteProgress};
 use crate::commit::mutation::Mutations;
 use crate::commit::phase::CommitEvent;
@@ -31,7 +31,7 @@ impl Committer {
         modes: AllowedModes,
     ) -> (CommitEvent, CommitMode) {
         let mut call = call.step(budget::PREWRITE_MS).in_stage(TxnStage::Prewrite);
-        let is_primary_first = self.waiter(&call, modes).locks_primary_first();
+        let is_primary_first = self.as_waiting_commit(&call, modes).locks_primary_first();
         let mut policy = FanOutPolicy::of_writes(&call.config().txn);
         policy.first = is_primary_first.then(|| self.input.mutations.primary());
 
@@ -149,7 +149,7 @@ struct Prewrite<'a> {
 struct Blocked {
     /// The locks that were reported as resolved after the last request.
     cleared: Vec<TxnLock>,
-    /// The time at which it first met a lock.
+    /// The time at which the batch first met a lock.
     since: Option<Instant>,
     /// The time at which its last wait ended.
     resent_at: Option<Instant>,
@@ -158,7 +158,8 @@ struct Blocked {
 }
 
 impl Prewrite<'_> {
-    /// Records the timestamps in the response to a successful prewrite, zero for none.
+    /// Records the timestamps in the response to a successful prewrite, zero for none. If TiKV has
+    /// fallen back to two-phase commit, this may also move the commit point to the primary.
     fn on_locked(
         &self,
         batch: &Batch<Blocked>,
@@ -178,15 +179,15 @@ impl Prewrite<'_> {
         Ok(())
     }
 
-    /// As [`of_busy_key`], unless that lock has expired. Its client may have crashed, so it is
-    /// resolved instead.
-    fn lock_of_busy_key<'l>(
+    /// As [`find_busy_key_lock`], unless that lock has expired. The client of an expired lock may
+    /// have crashed, so the lock is resolved instead.
+    fn find_live_busy_key_lock<'l>(
         &self,
         call: &Call<'_>,
         locks: &'l [TxnLock],
         last: Option<&TxnLock>,
     ) -> Option<&'l TxnLock> {
-        let lock = of_busy_key(locks, last, call.config().txn.lock_ttl)?;
+        let lock = find_busy_key_lock(locks, last, call.config().txn.lock_ttl)?;
         let oracle = &self.committer.input.cluster.oracle;
         let age = oracle.age_of(lock.txn, call.now());
         (millis(age) < lock.ttl_ms).then_some(lock)
@@ -283,7 +284,8 @@ impl BatchWork for Prewrite<'_> {
         }
     }
 
-    /// Waits until the locks of other transactions may be gone.
+    /// Waits until the locks of other transactions may be gone. Fails if the rules of `lock_wait`
+    /// end the wait.
     fn wait_for_blocker<'a>(
         &'a self,
         call: &'a mut Call<'_>,
@@ -295,12 +297,10 @@ impl BatchWork for Prewrite<'_> {
         let caller = LockCaller::Writer { start_ts };
         boxed(async move {
             let last = std::mem::replace(&mut blocked.last, locks.first().cloned());
-            let busy = self.lock_of_busy_key(call, &locks, last.as_ref());
+            let busy = self.find_live_busy_key_lock(call, &locks, last.as_ref());
             if let Some(lock) = busy {
-                if self.committer.input.yields_to_locks {
-                    return Err(prewrite::lock_conflict(lock, start_ts));
-                }
-                self.committer.lock_waits.lock().may_be_in_cycle = true;
+                let commit = self.committer.as_waiting_commit(call, self.modes);
+                self.committer.lock_waits.lock().on_busy_key(commit, lock)?;
             }
             if let Some(lock) = busy.or(locks.first()) {
                 let since = *blocked.since.get_or_insert(call.now());
@@ -317,9 +317,8 @@ impl BatchWork for Prewrite<'_> {
             let now = call.now();
             blocked.resent_at = Some(now);
 
-            // A prewrite that is in flight at the deadline would make the commit undetermined.
-            if let Some((deadline, round_trip)) = call.deadline().zip(round_trip)
-                && deadline.since(now) <= round_trip
+            if let Some(deadline) = call.deadline()
+                && is_too_late_to_resend(deadline.since(now), round_trip)
             {
                 let why = Why::Backoff(BackoffKind::TxnLockFast);
                 call.io().sleep_until(deadline, why).await;

@@ -20,12 +20,13 @@ use crate::txn::unattended;
 
 impl Committer {
     /// The properties of this commit that decide how it waits for locks.
-    pub(super) fn waiter(&self, call: &Call<'_>, modes: AllowedModes) -> WaitingCommit {
+    pub(super) fn as_waiting_commit(&self, call: &Call<'_>, modes: AllowedModes) -> WaitingCommit {
         let timeout = unattended::progress_timeout(call.config());
         WaitingCommit {
             start_ts: self.start_ts,
             progress_timeout: self.abandoned.is_set().then_some(timeout),
             is_pessimistic: self.input.is_pessimistic(),
+            yields_to_locks: self.input.yields_to_locks,
             blocks_readers: modes.async_commit || self.validation.is_some(),
             bytes: self.input.mutations.size(),
         }
@@ -59,7 +60,8 @@ impl Committer {
         }
     }
 
-    /// Fails if the commit must not wait any longer for `lock`, which has blocked it `since` then.
+    /// Fails if the commit must not wait any longer for `lock`, which has blocked it from the time
+    /// `since`. May ask the stores for waiters, and may suspend the heartbeats.
     pub(super) async fn on_blocked(
         &self,
         call: &Call<'_>,
@@ -67,7 +69,7 @@ impl Committer {
         lock: &TxnLock,
         since: Instant,
     ) -> Result<()> {
-        let commit = self.waiter(call, modes);
+        let commit = self.as_waiting_commit(call, modes);
         let waits = &self.lock_waits;
         let due = waits
             .lock()
@@ -129,8 +131,9 @@ struct AskedStore {
     is_leader: bool,
 }
 
-/// The wait after which a commit also asks the followers for their waiters. It sends nothing to the
-/// regions that it has locked, so it does not learn that one of their leaders has moved.
+/// The wait after which a commit also asks the followers for their waiters. The commit sends
+/// nothing to the regions that it has locked, so it does not learn that one of their leaders has
+/// moved.
 const ASK_FOLLOWERS_AFTER: Duration = Duration::from_millis(100);
 /// The longest wait for the list of a follower, so that a silent one hardly delays the commit.
 const FOLLOWER_WAIT_MAX: Duration = Duration::from_millis(100);

@@ -67,9 +67,9 @@ pub(crate) enum CommitEvent {
 pub(crate) enum Step {
     /// Fetch a commit timestamp that is above this one.
     FetchTimestamp(Timestamp),
-    /// Validate the reads at it.
+    /// Validate the reads at this timestamp.
     Validate(Timestamp),
-    /// Commit the primary with it.
+    /// Commit the primary at this timestamp.
     CommitPrimary(Timestamp),
     /// Report success, and commit the other keys in the background.
     Finish(Timestamp),
@@ -144,7 +144,7 @@ fn refused(failure: KeyFailure, primary: &Key) -> (Phase, Step) {
 /// The evidence that a rejected commit of the primary gives about earlier lost attempts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Proof {
-    /// None of them was applied.
+    /// No lost attempt was applied.
     NotCommitted,
     /// There is no commit record: none was applied, unless GC has removed the record.
     NoRecord,

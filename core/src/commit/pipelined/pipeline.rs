@@ -27,6 +27,7 @@ use crate::dispatch::{
 };
 use crate::driver::Io;
 use crate::driver::awaited_tasks::AwaitedTasks;
+use crate::plant;
 use crate::routing::CachedRegion;
 use crate::task::{KeyQueues, QueuePermit, until};
 use crate::telemetry::metrics::Measure;
@@ -57,14 +58,36 @@ pub(crate) struct Pipeline {
     /// Whether a deletion was flushed.
     pub(crate) has_deletions: AtomicBool,
     pub(crate) progress: Mutex<FlushProgress>,
-    /// Flushes, and the removal of the locks, run one after the other.
-    pub(crate) key_queues: Arc<KeyQueues>,
+    /// Held by each flush and by the rollback, so that they run one after the other.
+    pub(crate) flush_lock: FifoLock,
     /// The task of the running flush.
     pub(crate) flushes: AwaitedTasks,
     /// Set by the rollback: nobody waits for the running flush any more.
     pub(crate) abandoned: Abandoned,
     /// Set before the commit gets its timestamp.
     pub(crate) is_committing: Arc<AtomicBool>,
+}
+
+/// An async lock that is granted in the order of the calls to [`enter`](Self::enter).
+#[derive(Default)]
+pub(crate) struct FifoLock(Arc<KeyQueues>);
+
+impl FifoLock {
+    /// Joins the queue. The permit holds the lock once all earlier permits are dropped.
+    fn enter(&self) -> QueuePermit {
+        // All permits use the same key, and so form one queue.
+        self.0.enter(Key::EMPTY)
+    }
+}
+
+/// The next step of [`Pipeline::finish`].
+enum FinishStep {
+    /// Wait for the running flush.
+    Wait,
+    /// Spawn this flush of the remaining writes, and wait for it.
+    Flush(RunningFlush),
+    /// Commit, with the flushed locks if there are any.
+    Commit(Option<Flushed>),
 }
 
 /// The primary and the locks that a commit takes over.
@@ -149,8 +172,9 @@ impl Pipeline {
         }
     }
 
+    /// Waits until the running flush has ended, and adds the time to [`Self::flush_wait`].
     async fn wait_for_flush(&self, io: &Io<'_>, call_options: &CallOptions) -> Result<()> {
-        let permit = self.key_queues.enter(Key::EMPTY);
+        let permit = self.flush_lock.enter();
         let deadline = call_options.deadline(io.began());
         self.flushes.await_until(deadline);
         let began = io.now();
@@ -165,7 +189,7 @@ impl Pipeline {
         self.progress.lock().waited
     }
 
-    /// The number of flushes begun. Writes before the last one cannot be undone.
+    /// The number of flushes begun. Writes before the last flush cannot be undone.
     pub(crate) fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
     }
@@ -189,7 +213,7 @@ impl Pipeline {
         let progress = self.progress.lock();
         match &progress.heartbeats {
             Some(heartbeats) => heartbeats.have_expired(now),
-            // A failed flush stops them, and removes the locks.
+            // A failed flush stops the heartbeats, and removes the locks.
             None => progress.failure.is_some(),
         }
     }
@@ -227,13 +251,13 @@ impl Pipeline {
             generation,
             writes,
             result: Err(Error::Closed),
-            _permit: self.key_queues.enter(Key::EMPTY),
+            _permit: self.flush_lock.enter(),
             _running: running,
             _queued: queued,
         })
     }
 
-    /// Writes the locks of one generation. The first one that locks a key starts the heartbeats.
+    /// Writes the locks of one generation. The first flush that locks a key starts the heartbeats.
     async fn flush(
         &self,
         io: &Io<'_>,
@@ -457,33 +481,42 @@ impl Pipeline {
     ) -> Result<Option<Flushed>> {
         self.is_committing.store(true, Ordering::SeqCst);
         loop {
-            let (flush, waits) = {
-                let mut progress = self.progress.lock();
-                progress.check_open()?;
-                if self.generation() == 0 {
-                    progress.has_ended = true;
-                    return Ok(None);
-                }
-                let mut flush = None;
-                if !progress.blocks_commit() {
-                    let mut buffer = self.buffer.lock();
-                    if buffer.is_empty() {
-                        if self.cluster.background.is_closed() {
-                            return Err(Error::Closed);
-                        }
-                        return Ok(self.hand_over(&mut progress));
-                    }
-                    flush = Some(self.begin_flush(&mut progress, &mut buffer)?);
-                }
-                (flush, progress.blocks_commit())
-            };
-            if let Some(flush) = flush {
-                flush.spawn(io, call_options.clone());
+            match self.begin_finish_step()? {
+                FinishStep::Wait => {}
+                FinishStep::Flush(flush) => flush.spawn(io, call_options.clone()),
+                FinishStep::Commit(flushed) => return Ok(flushed),
             }
-            if waits {
-                self.wait_for_flush(io, call_options).await?;
-            }
+            self.wait_before_commit(io, call_options).await?;
         }
+    }
+
+    /// Begins the last flush, or ends the transaction if no flush is running or needed.
+    fn begin_finish_step(self: &Arc<Self>) -> Result<FinishStep> {
+        let mut progress = self.progress.lock();
+        progress.check_open()?;
+        if self.generation() == 0 {
+            progress.has_ended = true;
+            return Ok(FinishStep::Commit(None));
+        }
+        if progress.blocks_commit() {
+            return Ok(FinishStep::Wait);
+        }
+
+        let mut buffer = self.buffer.lock();
+        if !buffer.is_empty() {
+            let flush = self.begin_flush(&mut progress, &mut buffer)?;
+            return Ok(FinishStep::Flush(flush));
+        }
+        if self.cluster.background.is_closed() {
+            return Err(Error::Closed);
+        }
+        Ok(FinishStep::Commit(self.hand_over(&mut progress)))
+    }
+
+    /// Waits for the running flush: all keys must be locked before the commit gets its timestamp.
+    async fn wait_before_commit(&self, io: &Io<'_>, call_options: &CallOptions) -> Result<()> {
+        plant!(CommitBeforeFlush => Ok(()));
+        self.wait_for_flush(io, call_options).await
     }
 
     /// Ends the transaction. Returns a task that removes its locks after the running flush, or
@@ -505,38 +538,52 @@ impl Pipeline {
         self.abandoned.set();
         let pipeline = self.clone();
         let running = self.cluster.background.enter();
-        let permit = self.key_queues.enter(Key::EMPTY);
+        let permit = self.flush_lock.enter();
         let pending = self.removals.begin();
         Some(move |io: Io<'static>| -> BoxFuture<'static, ()> {
             boxed(async move {
                 let _running = running;
-                select(
-                    pin!(permit.wait()),
-                    boxed(pipeline.remove_early(&io, &call_options)),
-                )
-                .await;
-                permit.wait().await;
-
-                let (flushed, has_failed) = {
-                    let mut progress = pipeline.progress.lock();
-                    let flushed = pipeline.hand_over(&mut progress);
-                    (flushed, progress.failure.is_some())
-                };
-                let Some(Flushed { primary, locks }) = flushed else {
+                pipeline
+                    .wait_before_rollback(&io, &call_options, &permit)
+                    .await;
+                let Some(rollback) = pipeline.hand_over_to_rollback() else {
                     return pending.end();
                 };
-                let rollback = Arc::new(FlushRollback {
-                    cluster: pipeline.cluster.clone(),
-                    locks,
-                    primary: has_failed.then_some(primary.key),
-                });
                 let removed = pending.run(&io, &pipeline.cluster, &call_options, rollback);
                 io.report_cleanup(pipeline.start_ts, removed.await);
             })
         })
     }
 
-    /// Removes the locks so far, so that a flush that hangs on one store does not keep them all.
+    /// Waits until `permit` holds the flush lock. If the running flush takes long, the locks that
+    /// are already in TiKV are removed meanwhile.
+    async fn wait_before_rollback(
+        &self,
+        io: &Io<'_>,
+        call_options: &CallOptions,
+        permit: &QueuePermit,
+    ) {
+        let early_removal = boxed(self.remove_early(io, call_options));
+        select(pin!(permit.wait()), early_removal).await;
+        permit.wait().await;
+    }
+
+    /// Ends the transaction, and returns the rollback of its locks; `None` if it has no locks.
+    fn hand_over_to_rollback(&self) -> Option<Arc<FlushRollback>> {
+        let mut progress = self.progress.lock();
+        let Flushed { primary, locks } = self.hand_over(&mut progress)?;
+        let has_failed = progress.failure.is_some();
+        drop(progress);
+
+        Some(Arc::new(FlushRollback {
+            cluster: self.cluster.clone(),
+            locks,
+            primary: has_failed.then_some(primary.key),
+        }))
+    }
+
+    /// Waits for [`EARLY_REMOVAL_AFTER`], then removes the locks written so far. Otherwise a flush
+    /// that hangs on one store would keep the keys on all stores locked.
     async fn remove_early(&self, io: &Io<'_>, call_options: &CallOptions) {
         io.sleep_until(io.now() + EARLY_REMOVAL_AFTER, Why::CallerDeadline)
             .await;
@@ -548,7 +595,7 @@ impl Pipeline {
         // The removal after the flush reports failures.
         let _ = self
             .locks_in(range)
-            .end_all(&call, &self.cluster, TxnOutcome::RolledBack)
+            .end_without_broadcasts(&call, &self.cluster, TxnOutcome::RolledBack)
             .await;
     }
 
