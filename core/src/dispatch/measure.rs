@@ -5,15 +5,19 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tikv_proto::kvrpcpb::KeyError;
 
+use super::request::SendOutcome;
 use crate::base::{Instant, Mutex, Result};
 use crate::call::Call;
 use crate::driver::Io;
 use crate::telemetry::metrics::{AdminMeasure, TxnMeasure};
 use crate::wire::{Command, Response};
 
-/// Records a request that was sent to a region, with all its attempts. `Ok(None)`: the region has
-/// to be located again.
-pub(super) fn on_request(call: &Call<'_>, command: &Command, ended: Result<Option<&Response>, ()>) {
+/// Records a request that was sent to a region, with all its attempts.
+pub(super) fn on_request(
+    call: &Call<'_>,
+    command: &Command,
+    ended: &Result<SendOutcome<Response>>,
+) {
     let resolver = |action| call.note(TxnMeasure::Resolver(action));
     match command {
         Command::CheckTxnStatus(_) => resolver("query_txn_status"),
@@ -28,16 +32,19 @@ pub(super) fn on_request(call: &Call<'_>, command: &Command, ended: Result<Optio
         _ => {}
     }
 
+    let Ok(SendOutcome::Response(response)) = ended else {
+        return;
+    };
     let has_conflict = |errors: &[KeyError]| errors.iter().any(|error| error.conflict.is_some());
-    match (command, ended.ok().flatten()) {
-        (_, Some(Response::CheckTxnStatus(status))) if status.error.is_none() => {
+    match (command, response) {
+        (_, Response::CheckTxnStatus(status)) if status.error.is_none() => {
             match (status.lock_ttl, status.commit_version) {
                 (0, 0) => resolver("query_txn_status_rolled_back"),
                 (0, _) => resolver("query_txn_status_committed"),
                 _ => {}
             }
         }
-        (Command::Prewrite(request), Some(Response::Prewrite(response)))
+        (Command::Prewrite(request), Response::Prewrite(response))
             if request.try_one_pc
                 && response.errors.is_empty()
                 && response.one_pc_commit_ts == 0 =>
@@ -45,19 +52,19 @@ pub(super) fn on_request(call: &Call<'_>, command: &Command, ended: Result<Optio
             call.note(TxnMeasure::OnePhaseFallback);
         }
         // A commit's conflict is counted when it ends, since the client detects some itself.
-        (_, Some(Response::PessimisticLock(response))) if has_conflict(&response.errors) => {
+        (_, Response::PessimisticLock(response)) if has_conflict(&response.errors) => {
             call.note(TxnMeasure::WriteConflict);
         }
-        (_, Some(Response::Flush(response))) if has_conflict(&response.errors) => {
+        (_, Response::Flush(response)) if has_conflict(&response.errors) => {
             call.note(TxnMeasure::WriteConflict);
         }
         _ => {}
     }
 }
 
-fn batch_get_result(ended: Result<Option<&Response>, ()>) -> &'static str {
+fn batch_get_result(ended: &Result<SendOutcome<Response>>) -> &'static str {
     match ended {
-        Ok(Some(Response::BatchGet(response))) => {
+        Ok(SendOutcome::Response(Response::BatchGet(response))) => {
             let of_keys = response.pairs.iter().find_map(|pair| pair.error.as_ref());
             match response.error.as_ref().or(of_keys) {
                 None => "ok",
@@ -65,8 +72,8 @@ fn batch_get_result(ended: Result<Option<&Response>, ()>) -> &'static str {
                 Some(_) => "other_error",
             }
         }
-        Ok(None) => "region_error",
-        Ok(Some(_)) | Err(()) => "other_error",
+        Ok(SendOutcome::Relocate(_)) => "region_error",
+        Ok(SendOutcome::Response(_)) | Err(_) => "other_error",
     }
 }
 

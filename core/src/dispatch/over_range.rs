@@ -102,11 +102,12 @@ where
 /// The meaning of a client's timeout for a range task.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RangeTimeout {
-    /// It covers all tasks together, which are dropped at the deadline.
+    /// The timeout covers all tasks together, which are dropped at the deadline.
     DropsTasks,
-    /// It covers all tasks together. They keep to the deadline that they get, and name the cause.
+    /// The timeout covers all tasks together. Each task gets the deadline and ends by itself, with
+    /// an error that names the cause.
     EndsTasks,
-    /// It covers each step.
+    /// The timeout covers each step.
     EachStep,
 }
 
@@ -163,7 +164,9 @@ pub(crate) async fn for_each_part(
             RangeTimeout::EndsTasks | RangeTimeout::EachStep => None,
         };
         match until(call.io(), end, Why::RangeTask, count).await {
-            Err(late) if lookups.count() > 0 => Err(late.or_last(|| handle.cluster.pd.loss())),
+            Err(late) if lookups.count() > 0 => {
+                Err(late.or_last(|| handle.cluster.pd.outage_cause()))
+            }
             Ok(Err(Error::DeadlineExceeded(late))) if timeout == RangeTimeout::EndsTasks => {
                 Err(call.deadline_exceeded(Why::RangeTask, late.last))
             }
@@ -244,7 +247,7 @@ impl RegionPart {
         let mut rest = VecDeque::from(ranges);
         // The last part is for regions that could not be used when they were loaded.
         let ends = regions.iter().map(|region| region.end()).chain([None]);
-        let parts = ends.map(|end| take(&mut rest, end, usize::MAX));
+        let parts = ends.map(|end| take_ranges_before(&mut rest, end, usize::MAX));
         parts.filter(|part| !part.is_empty()).map(Self).collect()
     }
 
@@ -259,17 +262,21 @@ impl RegionPart {
 
     /// The first `max` ranges that `region` holds.
     pub(crate) fn ranges_in(&self, region: &CachedRegion, max: usize) -> VecDeque<KeyRange> {
-        take(&mut self.0.clone(), region.end(), max)
+        take_ranges_before(&mut self.0.clone(), region.end(), max)
     }
 
     /// Marks the ranges that [`ranges_in`](Self::ranges_in) returns as done, and returns them.
     pub(crate) fn advance(&mut self, region: &CachedRegion, max: usize) -> VecDeque<KeyRange> {
-        take(&mut self.0, region.end(), max)
+        take_ranges_before(&mut self.0, region.end(), max)
     }
 }
 
 /// Removes and returns at most `max` ranges before `end`. `None` is the end of all keys.
-fn take(rest: &mut VecDeque<KeyRange>, end: Option<&Key>, max: usize) -> VecDeque<KeyRange> {
+fn take_ranges_before(
+    rest: &mut VecDeque<KeyRange>,
+    end: Option<&Key>,
+    max: usize,
+) -> VecDeque<KeyRange> {
     // Most parts have one range, and there is a part for each region.
     let mut taken = VecDeque::with_capacity(1);
     while taken.len() < max
@@ -339,7 +346,11 @@ mod tests {
             let mut rest = VecDeque::from(ranges(before));
             let end = end.map(Key::from);
             let what = format!("{before} to {end:?}");
-            assert_eq!(take(&mut rest, end.as_ref(), max), ranges(taken), "{what}");
+            assert_eq!(
+                take_ranges_before(&mut rest, end.as_ref(), max),
+                ranges(taken),
+                "{what}"
+            );
             assert_eq!(rest, ranges(after), "{what}");
         }
     }

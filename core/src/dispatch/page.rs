@@ -56,8 +56,8 @@ impl Page {
         }
     }
 
-    /// Whether it has no rows. [`Scan::next_page`](crate::Scan::next_page) never returns such a
-    /// page.
+    /// Whether the page has no rows. [`Scan::next_page`](crate::Scan::next_page) never returns such
+    /// a page.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

@@ -36,16 +36,16 @@ pub(crate) struct SendOptions {
     pub(crate) kind: RequestKind,
     /// Whether an earlier request with the same effect may have been executed.
     pub(crate) is_retry: bool,
-    /// The maximum number of keys that it reads.
+    /// The maximum number of keys that the request reads.
     pub(crate) keys: u32,
     /// Whether an earlier request for the same read met a lock.
     pub(crate) met_lock: bool,
-    /// Whether it carries the coprocessor tasks of several regions.
+    /// Whether the request carries the coprocessor tasks of several regions.
     pub(crate) is_batched: bool,
     /// Whether a retry after a timeout may read fewer rows. The call's `rows_requested` then says
     /// how many the response covers.
     pub(crate) is_divisible: bool,
-    /// Transactions whose locks it ignores.
+    /// Transactions whose locks the request ignores.
     pub(crate) resolved_locks: Vec<u64>,
     /// Committed transactions whose locks hold the values to read.
     pub(crate) committed_locks: Vec<u64>,
@@ -85,7 +85,8 @@ pub(crate) enum OpenEnd {
     Refused,
     /// It may have been executed, and its response is not used.
     Lost,
-    /// Its response is used, so it is the last attempt again. A later one in flight is given up.
+    /// The attempt's response is used, so it counts as the last attempt again. A later attempt in
+    /// flight is given up.
     Used,
 }
 
@@ -112,7 +113,7 @@ impl SendOptions {
         }
     }
 
-    /// Whether it must not be sent again once an attempt may have been executed.
+    /// Whether the request must not be sent again once an attempt may have been executed.
     pub(crate) fn is_once(&self) -> bool {
         plant!(RepeatSwaps => false);
         self.kind == RequestKind::WriteOnce
@@ -142,7 +143,7 @@ pub(crate) enum SendOutcome<R> {
 
 impl SendOutcome<Response> {
     /// The same outcome, with the type of the response to `C`.
-    pub(super) fn of<C: TikvRequest>(self) -> Result<SendOutcome<C::Response>> {
+    pub(super) fn into_typed<C: TikvRequest>(self) -> Result<SendOutcome<C::Response>> {
         match self {
             SendOutcome::Response(response) => {
                 response_to::<C>(response).map(SendOutcome::Response)

@@ -1,10 +1,10 @@
 //! Probes the API version and TTL support of a store, before a request for which TiKV does not
 //! check that itself.
 //!
-//! TiKV has no call that reports its API version. So it is sent a raw write that it refuses in any
-//! case: one with two TTLs and no pairs. It checks the API version first, then whether it supports
-//! TTLs, then their number, and all of that before it looks at the region. The error shows which
-//! check failed.
+//! TiKV has no call that reports its API version. So the client sends a raw write that TiKV refuses
+//! in any case: one with two TTLs and no pairs. TiKV checks the API version first, then whether it
+//! supports TTLs, then their number, and all of that before it looks at the region. The error shows
+//! which check failed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -81,7 +81,7 @@ pub(crate) async fn require(
         }
     };
 
-    judge(need, &response.error)?;
+    check_refusal(need, &response.error)?;
     if need == StoreRequirement::Ttl {
         cluster.supports_ttl.store(true, Ordering::Relaxed);
     }
@@ -89,7 +89,7 @@ pub(crate) async fn require(
 }
 
 /// Any response but the expected refusals is inconclusive, so it is an error.
-fn judge(need: StoreRequirement, text: &str) -> Result<()> {
+fn check_refusal(need: StoreRequirement, text: &str) -> Result<()> {
     match (need, Refusal::of(text)) {
         (_, Refusal::TtlCount) | (StoreRequirement::ApiVersion, Refusal::TtlNotEnabled) => Ok(()),
         _ => refused(text).and(Err(Error::protocol(
@@ -113,7 +113,7 @@ mod tests {
             ("", false, false),
         ] {
             let passes = [StoreRequirement::ApiVersion, StoreRequirement::Ttl]
-                .map(|need| judge(need, text).is_ok());
+                .map(|need| check_refusal(need, text).is_ok());
             assert_eq!(passes, [has_api_version, has_ttl], "{text}");
         }
     }

@@ -15,7 +15,8 @@ use crate::task::Unordered;
 pub(super) const NO_STORE: u64 = 0;
 
 /// Runs `work` on each part, and yields the results as they complete. At most `wanted` run at once,
-/// and `per_store` of those whose cached leader is the same when this is called.
+/// and at most `per_store` on one store. A part counts for the store that is its cached leader when
+/// this function is called.
 pub(crate) fn run_parts_per_store<W, F>(
     cluster: &Cluster,
     (wanted, per_store): (usize, usize),
@@ -89,8 +90,8 @@ impl<P> StoreQueues<P> {
     }
 }
 
-/// Parts that begin on the store with the fewest in flight, so that one that hangs keeps only its
-/// share of a call's concurrency.
+/// Parts that begin on the store with the fewest in flight, so that a store that hangs keeps only
+/// its share of a call's concurrency.
 pub(super) struct FairQueues<P> {
     /// No queue is empty.
     waiting: BTreeMap<u64, VecDeque<P>>,

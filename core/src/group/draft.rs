@@ -35,7 +35,7 @@ impl Draft {
         }
     }
 
-    /// Whether that value is committed.
+    /// Whether the [value](Self::value) of a key is committed.
     pub(super) fn is_committed(&self, key: &Key) -> bool {
         plant!(GroupTrustsUncommitted => true);
         !self.written.contains_key(key)

@@ -10,8 +10,8 @@ use crate::txn::contention::Schedule;
 pub(super) const GROUP_CALLS_MAX: usize = 256;
 /// The most bytes of keys and values that one group writes. They are sent in one request.
 pub(crate) const GROUP_BYTES_MAX: usize = 128 * 1024;
-/// The number of slots of a queue. A [`GroupKind::Region`] group needs one to begin. With fewer,
-/// calls wait longer for a group. With more, the groups are smaller.
+/// The number of slots of a queue. A [`GroupKind::Region`] group needs one to begin. With fewer
+/// slots, calls wait longer for a group. With more, the groups are smaller.
 pub(super) const SLOTS: usize = 4;
 /// The time for which an attempt waits for the closures of its members.
 pub(crate) const CLOSURE_WAIT: Duration = Duration::from_millis(10);
@@ -22,15 +22,17 @@ pub(super) const SEPARATE_GROUPS: u8 = 8;
 /// The failed groups after which a member gets a key group. TiKV names only one key of a conflict,
 /// so a group with many busy keys would otherwise fail once for each.
 pub(super) const FAILED_GROUPS_MAX: u8 = 2;
-/// The groups that a call may miss by its own delay. Each has waited for it in vain.
+/// The number of groups that a call may miss by its own delay. Each of these groups has waited for
+/// the call in vain.
 const OWN_MISSES_MAX: usize = 4;
 
 /// The two ways in which a group commits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum GroupKind {
-    /// It has any keys of the region. It makes one attempt, which waits for no other transaction.
+    /// The group has any keys of the region. It makes one attempt, which waits for no other
+    /// transaction.
     Region,
-    /// It has one key. It takes turns, waits for locks and retries like a single call.
+    /// The group has one key. It takes turns, waits for locks and retries like a single call.
     Key,
 }
 
@@ -39,10 +41,11 @@ pub(crate) enum GroupKind {
 pub(super) enum GroupOrigin {
     /// Calls were waiting. Only such a group admits members.
     Queue,
-    /// The timeout or the `settle` of one call has stopped the commit of a group, and the others
-    /// start again. With new members, that could happen again and again.
+    /// The timeout or the `settle` of one call has stopped the commit of a group, and the other
+    /// calls start again. If the group admitted new members, such a stop could happen again and
+    /// again.
     RestartAfterStop,
-    /// It has taken over members of a slow group.
+    /// The group has taken over members of a slow group.
     Remainder,
 }
 
@@ -70,8 +73,8 @@ impl GroupLimits {
         GroupLimits { group, entry, key }
     }
 
-    /// Whether a write may be in a group. Any other runs alone, and gets its own error if it is
-    /// too large for that too.
+    /// Whether a write may be in a group. A larger write runs alone, and gets its own error if it
+    /// also exceeds the limits of a transaction.
     pub(crate) fn allow(self, key: &Key, value: Option<&Value>) -> bool {
         key.len() <= self.key && size_of_write(key, value) <= self.entry
     }
@@ -112,7 +115,7 @@ impl Misses {
     ///
     /// `idle` is the time since any closure of the queue has run. If that is short, the other
     /// closures have used up the wait. Such misses only end the grouping of a call that is never
-    /// among those that run: even one closure in each group would have reached it.
+    /// among those that run: even one closure in each group would have reached the call by then.
     pub(super) fn count(&mut self, idle: Duration) -> bool {
         self.all += 1;
         if plant!(GroupBlamesMissedClosures => true, else is_long_for_closure(idle)) {
@@ -167,17 +170,17 @@ pub(super) struct EndedMember {
 /// The next step of a member whose group has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MemberVerdict {
-    /// It returns the group's result.
+    /// The member returns the group's result.
     Return,
-    /// It waits for another group.
+    /// The member waits for another group.
     Requeue,
-    /// It runs alone, and gets an error of its own. That of the group may be due to another member,
-    /// or to the limits of a call without a timeout, which the reads of a group have.
+    /// The member runs alone, and gets an error of its own. The group's error may be due to another
+    /// member, or to the limits of a call without a timeout, which the reads of a group have.
     Alone,
 }
 
 /// Decides the next step of a member whose group has ended with this result.
-pub(super) fn judge(
+pub(super) fn member_verdict(
     ended: &Result<Committed>,
     kind: GroupKind,
     member: EndedMember,
@@ -261,7 +264,7 @@ mod tests {
                 has_written: member.contains("written"),
                 has_deadline: member.contains("deadline"),
             };
-            let found = judge(ended, kind, facts);
+            let found = member_verdict(ended, kind, facts);
             assert_eq!(found, expected, "{ended:?}, {kind:?}, {member}");
         }
     }

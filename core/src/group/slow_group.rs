@@ -12,8 +12,8 @@ use super::rules::{GroupOrigin, RESPONSE_WAIT};
 /// latency. Also the first interval between its checks.
 const SLOT_TIME: Duration = Duration::from_millis(50);
 
-/// The age of its task at which a group is checked next. The interval grows after a while, so that
-/// the groups in a long outage cost little.
+/// The age of a group's task at which the group is checked next. The interval grows after a while,
+/// so that the groups in a long outage cost little.
 pub(crate) fn next_check(age: Duration) -> Duration {
     if age < RESPONSE_WAIT {
         age + SLOT_TIME
@@ -51,9 +51,9 @@ pub(super) enum BackoffCause {
 pub(super) struct SlowGroup {
     pub(super) stage: GroupStage,
     pub(super) origin: GroupOrigin,
-    /// The time since it has got its keys, which it keeps when it restarts.
+    /// The time since the group got its keys. A restart does not reset this time.
     pub(super) age: Duration,
-    /// The time since it has last started.
+    /// The time since the group last started or restarted.
     pub(super) task_age: Duration,
     /// The time since its attempt has got its timestamp; zero without one.
     pub(super) attempt_age: Duration,
@@ -69,17 +69,17 @@ pub(super) struct SlowGroup {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SlowVerdict {
     Continue,
-    /// It continues, but the puts and deletes of keys that it does not read get a group of their
-    /// own. They need no read.
+    /// The attempt continues, but the puts and deletes of keys that it does not read get a group of
+    /// their own. They need no read.
     SplitOffWrites,
-    /// If it can be stopped, its members wait for other groups.
+    /// If the attempt can be stopped, its members wait for other groups.
     Dissolve,
-    /// If it can be stopped, it starts again with the same members.
+    /// If the attempt can be stopped, the group starts again with the same members.
     Restart,
 }
 
 impl SlowGroup {
-    /// Whether its keys are stuck: it can't write them now, but they can be read.
+    /// Whether the group's keys are stuck: the group can't write them now, but they can be read.
     pub(super) fn is_stuck(&self) -> bool {
         match self.stage {
             GroupStage::Commit => self.backoff.is_some(),
@@ -88,23 +88,23 @@ impl SlowGroup {
         }
     }
 
-    /// Whether an update with this timeout reads its key itself although the key is not stuck. It
-    /// has too little time left for another group, and may need none.
+    /// Whether an update with this timeout reads its key itself although the key is not stuck. The
+    /// update has too little time left for another group, and needs no group if it writes nothing.
     pub(super) fn is_too_slow_for(&self, timeout: Duration) -> bool {
         let has_read = !matches!(self.stage, GroupStage::Timestamp | GroupStage::Read);
         has_read && self.age >= RESPONSE_WAIT.min(timeout / 4 * 3)
     }
 
-    /// Whether the store seems to be silent, given the shortest timeout of its members. That then
-    /// explains timeouts better than an earlier error or conflict does.
+    /// Whether the store seems to be silent, given the shortest timeout of the group's members. The
+    /// silence then explains timeouts better than an earlier error or conflict does.
     pub(super) fn is_silent(&self, member_timeout: Duration) -> bool {
         let has_request = matches!(self.stage, GroupStage::Read | GroupStage::Commit);
         let is_overdue = self.attempt_age >= RESPONSE_WAIT.min(member_timeout / 2);
         has_request && self.backoff.is_none() && is_overdue
     }
 
-    /// Whether later calls on its keys go ahead. While it backs off, they might succeed. Otherwise
-    /// their group would only conflict with it, or wait for the same turn.
+    /// Whether later calls on the group's keys go ahead. While the group backs off, those calls
+    /// might succeed. Otherwise they would only conflict with the group, or wait for the same turn.
     pub(super) fn releases_keys(&self) -> bool {
         let backs_off = self.backoff.is_some() || self.stage == GroupStage::Retry;
         self.age >= RESPONSE_WAIT || (backs_off && self.age >= self.waiter_timeout / 4)
@@ -113,7 +113,7 @@ impl SlowGroup {
     pub(super) fn verdict(&self) -> SlowVerdict {
         let has_restarted = self.origin == GroupOrigin::RestartAfterStop;
         match self.backoff {
-            // After its backoff it would only conflict.
+            // After its backoff, the attempt would only conflict.
             Some(_) if self.is_overtaken => SlowVerdict::Dissolve,
             // The timeout of another call has made its members begin their backoff again.
             Some(BackoffCause::Store) if has_restarted && self.task_age >= RESPONSE_WAIT => {

@@ -8,7 +8,8 @@ use crate::base::Error;
 /// The cause that the error of a timeout names.
 #[derive(Debug, PartialEq)]
 pub(crate) enum TimeoutCause {
-    /// Other calls or another transaction use its key. The latter has caused this error.
+    /// Other calls or another transaction use the member's key. The error, if any, is the conflict
+    /// with the other transaction.
     Key(Option<Error>),
     /// A server has failed with this error.
     Failure(Error),
@@ -21,11 +22,12 @@ pub(crate) enum TimeoutCause {
 /// The facts about a member's wait, from the most to the least certain.
 #[derive(Debug, Default)]
 pub(crate) struct WaitFacts {
-    /// The error of the leader of its region, or of PD, if the client can't reach that.
+    /// The error of the leader of the member's region, or of PD, if the client can't reach that
+    /// server.
     pub(crate) lost_server: Option<Error>,
     /// The cause of the last backoff of the group that has its key.
     pub(super) backoff: Option<Error>,
-    /// The last failure of the store in any group, unless the store has served one since.
+    /// The last failure of the store in any group, unless the store has served a group since.
     pub(super) store_failure: Option<Error>,
     /// The last conflict or lock of its key since a commit.
     pub(super) conflict: Option<Error>,
@@ -33,11 +35,11 @@ pub(crate) struct WaitFacts {
     pub(crate) turn_cause: Option<Error>,
     /// Whether other calls have committed its key in the second half of its wait.
     pub(super) is_overloaded: bool,
-    /// The request for which a slow group has waited last, unless one has had a result since.
+    /// The request for which a slow group has waited last, unless a group has had a result since.
     pub(super) slow_stage: Option<GroupStage>,
-    /// Whether its key is stuck. Without any of the errors above, it waits for a turn.
+    /// Whether its key is stuck. Without any of the errors above, the member waits for a turn.
     pub(super) is_stuck: bool,
-    /// The stage of the group for which it waits now. That may have only just begun.
+    /// The stage of the group for which the member waits now. That stage may have only just begun.
     pub(super) stage: Option<GroupStage>,
 }
 
@@ -63,7 +65,7 @@ impl WaitFacts {
         match self.slow_stage.or(self.stage) {
             Some(GroupStage::Timestamp) => TimeoutCause::Pd,
             Some(GroupStage::LocalWait | GroupStage::Retry) => TimeoutCause::Key(None),
-            // Without any group, it was too late for one because the store was slow.
+            // Without any group, the member was too late to join one because the store was slow.
             Some(GroupStage::Read | GroupStage::Commit) | None => TimeoutCause::Store,
         }
     }

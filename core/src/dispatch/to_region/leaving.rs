@@ -6,14 +6,17 @@ use crate::wire::Command;
 /// The conditions under which a request that may have been sent is also sent to another store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WhenOverdue {
-    /// It never is. The second execution of a raw write could overwrite a later one.
+    /// The request is never resent. The second execution of a raw write could overwrite a later
+    /// one.
     Stays,
-    /// Once another store leads. The request is cheap, and a second execution changes nothing.
+    /// The request is resent once another store leads. It is cheap, and a second execution changes
+    /// nothing.
     FollowsLeader,
-    /// The same. It is overdue only after the time for which TiKV lets it wait for a lock.
+    /// As `FollowsLeader`, but the request is overdue only after the time for which TiKV lets it
+    /// wait for a lock.
     FollowsLeaderAfterWait,
-    /// Only if its store is out of service. The read may be expensive, and a former leader
-    /// completes one that it has begun.
+    /// The request is resent only if its store is out of service. The read may be expensive, and a
+    /// former leader completes a read that it has begun.
     LeavesUnresponsive,
 }
 
@@ -22,11 +25,12 @@ pub(super) enum WhenOverdue {
 pub(super) struct RouteFacts {
     /// The request still waits for its connection.
     pub(super) is_unsent: bool,
-    /// Its store has a new address, or it needs the leader and that is on another store.
+    /// The store has a new address, or the request needs the leader and the leader is on another
+    /// store.
     pub(super) is_outdated: bool,
     /// Its store is unresponsive or lost.
     pub(super) is_out_of_service: bool,
-    /// It is a read that another replica could serve, and one of those is in service.
+    /// The request is a read that another replica could serve, and such a replica is in service.
     pub(super) has_alternative: bool,
 }
 
@@ -46,8 +50,8 @@ impl WhenOverdue {
         }
     }
 
-    /// Whether the request has a better route. One that [stays](Self::Stays) takes it only if it
-    /// can still be withdrawn.
+    /// Whether the request has a better route. A request that [stays](Self::Stays) takes that route
+    /// only if it can still be withdrawn.
     pub(super) fn has_better_route(self, facts: RouteFacts) -> bool {
         if facts.is_out_of_service {
             return facts.is_outdated || facts.has_alternative;

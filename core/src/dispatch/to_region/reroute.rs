@@ -48,19 +48,20 @@ const KEPT_OPEN_MAX: u8 = 3;
 /// The state of the last attempt. It decides whether the end of the request starts a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LastAttempt {
-    /// There is none, it says nothing against its route, or its check has started.
+    /// No check is needed: no attempt was sent, the attempt has shown no problem with its route, or
+    /// the check has started already.
     Settled,
-    /// The first one waits for the check of its route.
+    /// The first attempt waits for the check of its route.
     AwaitsCheck,
     InFlight,
     Failed,
 }
 
-/// The result of the search of an attempt.
+/// The result of an attempt's search for a better route.
 pub(super) enum BetterRoute {
-    /// The request takes it if it was withdrawn.
+    /// The request takes the better route if its attempt was withdrawn.
     Known,
-    /// The request takes it, and also stays open where it is.
+    /// The request takes the better route, and its attempt also stays open at the first store.
     BesideOpen(OpenRequest),
 }
 
@@ -138,7 +139,7 @@ impl Attempts<'_> {
         }
     }
 
-    /// Backs off after a store has refused an attempt as busy. TiKV does that before it checks
+    /// Backs off after a store has refused an attempt as busy. TiKV refuses before it checks
     /// whether it leads, so the backoff for a leader ends once another store leads. Returns `true`
     /// if another store leads now.
     pub(super) async fn wait_for_busy_store(
@@ -194,7 +195,7 @@ impl Attempts<'_> {
         leader: &metapb::Peer,
     ) {
         let now = call.now();
-        // Each of its other regions would cost a call as much time.
+        // Each other region of the slow store would cost a call as much time.
         if now.since(self.sent_at) >= SLOW_HINT_TIME {
             from.health()
                 .on(Signal::Missed(self.access, self.sent_at), now);
@@ -292,8 +293,8 @@ impl Attempts<'_> {
         route.has_alternatives || !self.selector.is_for_leader()
     }
 
-    /// Tests whether the store serves a trivial read within the time that this one has waited. A
-    /// store that has never been much faster than that is distant, and gets more time.
+    /// Tests whether the store serves a trivial read within the time that this attempt has waited.
+    /// A store that has never been much faster than that is distant, and gets more time.
     fn test_reads(&self, route: AttemptRoute) -> Option<BoxFuture<'static, Liveness>> {
         let health = self.store(route.index).health();
         if health.is_out_of_service() {
@@ -311,7 +312,7 @@ impl Attempts<'_> {
     }
 
     /// Repeats the checks of a stalled attempt until it has a better route. Returns the address at
-    /// which it waits; `None` if the driver is closed, which fails the request.
+    /// which the attempt waits; `None` if the driver is closed, which fails the request.
     async fn find_better_route(&self, request: &ReplySlot) -> Option<Arc<str>> {
         let route = self.selector.current()?;
         let store = self.store(route.contacted);
@@ -431,7 +432,8 @@ impl Attempts<'_> {
         // The followers may be unable to serve a read, and it returns to the leader only after a
         // backoff.
         let must_stay = route.index == route.known_leader && self.has_limited_retries;
-        // If it keeps returning here, its last resend is left for a new leader.
+        // If the request keeps returning to this store, its last resend is reserved for a new
+        // leader.
         let has_resends_left = self.kept_open + 1 < KEPT_OPEN_MAX;
         let mut peers = self.selector.region().peers().iter();
         route.has_alternatives
@@ -440,8 +442,8 @@ impl Attempts<'_> {
             && peers.any(|peer| !peer.store.health().is_out_of_service())
     }
 
-    /// Makes the request locate its region again if that was replaced in the cache, since only the
-    /// cached one has the new leader.
+    /// Makes the request locate its region again if the region was replaced in the cache, since
+    /// only the replacement has the new leader.
     fn leave_replaced_region(&self) {
         let region = self.selector.region();
         if !Arc::ptr_eq(&self.cluster.regions.current(region), region) {

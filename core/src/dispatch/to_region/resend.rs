@@ -1,8 +1,9 @@
 //! Sends a request on a better route while its first attempt stays open.
 //!
-//! The first store may only be slow, and may have executed the request. Cancelling it could turn a
-//! success into a timeout or an undetermined commit. So the first response without a region error
-//! is used, from either store. The other attempt counts as one whose response was lost.
+//! The first store may only be slow, and may have executed the request. Cancelling the first
+//! attempt could turn a success into a timeout or an undetermined commit. So the first response
+//! without a region error is used, from either store. The other attempt counts as one whose
+//! response was lost.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -37,7 +38,7 @@ enum Winner {
 struct FirstAttempt {
     commits: Option<(Arc<dyn CommitGuard>, Arc<CommitParts>)>,
     is_open: AtomicBool,
-    /// Whether it or a resend has failed, and may have been executed.
+    /// Whether the first attempt or a resend has failed, and may have been executed.
     is_any_lost: AtomicBool,
 }
 

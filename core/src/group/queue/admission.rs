@@ -65,7 +65,7 @@ impl GroupQueue {
         if let Some(group) = self.live_group_mut(id) {
             group.keys = keys;
         }
-        // It is full. So waiting would not give the other calls a larger group.
+        // The group is full. So waiting would not give the other calls a larger group.
         if !self.ready.is_empty() {
             self.slots.remove(&id);
         }

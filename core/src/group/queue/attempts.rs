@@ -13,7 +13,7 @@ use crate::commit::SharedCommit;
 use crate::group::draft::Draft;
 use crate::group::rules::{
     EndedMember, GroupKind, GroupOrigin, MemberVerdict, MemberWork, SEPARATE_GROUPS, contended_key,
-    is_lock, is_long_for_closure, is_rolled_back, judge,
+    is_lock, is_long_for_closure, is_rolled_back, member_verdict,
 };
 use crate::txn::buffer::KeyWrite;
 
@@ -33,8 +33,8 @@ impl GroupQueue {
         Vec::from_iter(keys)
     }
 
-    /// Lets the closures run on the values of those keys. `busy` are the ones among them on which
-    /// calls of the client take turns.
+    /// Lets the closures run on the values of `keys`. `busy` has the keys on which calls of the
+    /// client take turns.
     pub(crate) fn offer(
         &mut self,
         id: GroupId,
@@ -108,8 +108,8 @@ impl GroupQueue {
         }
     }
 
-    /// Notes the loss of a key group, and discards its attempt, which is certainly not committed.
-    /// There is no `cause` if another call had the turn.
+    /// Records that a key group has lost to another transaction or call, and discards its attempt,
+    /// which is certainly not committed. There is no `cause` if another call had the turn.
     pub(crate) fn discard_attempt(&mut self, id: GroupId, cause: Option<&Error>) {
         let Some(group) = self.live_group_mut(id) else {
             return;
@@ -129,8 +129,8 @@ impl GroupQueue {
         }
     }
 
-    /// Ends a group with the result of its last attempt. `spans_regions`: that has failed, and its
-    /// keys are in several regions by now.
+    /// Ends a group with the result of its last attempt. `spans_regions` is set if the attempt has
+    /// failed, and the group's keys are in several regions by now.
     pub(crate) fn end(
         &mut self,
         id: GroupId,
@@ -158,7 +158,7 @@ impl GroupQueue {
                 has_written: matches!(member.state, MemberState::Written),
                 has_deadline: member.schedule.deadline.is_some(),
             };
-            match judge(ended, kind, member) {
+            match member_verdict(ended, kind, member) {
                 MemberVerdict::Return => self.set_state(next, MemberState::Done(ended.clone())),
                 MemberVerdict::Requeue => self.requeue(next),
                 MemberVerdict::Alone => self.set_state(next, MemberState::Alone),

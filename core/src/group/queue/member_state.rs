@@ -26,9 +26,9 @@ pub(super) enum MemberState {
     Joining,
     /// It waits for a group.
     Waiting,
-    /// It is in a group, whose attempt has nothing of it yet.
+    /// The member is in a group, whose attempt has neither offered it a value nor taken its write.
     Admitted,
-    /// Its closure may run, but it has not been polled since.
+    /// Its closure may run, but the call has not been polled since.
     Offered,
     /// It waits while another closure runs on its key.
     BehindClosure,
@@ -95,9 +95,9 @@ impl MemberState {
 /// writes nothing, it needs no group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OwnRead {
-    /// It may help: the closure has not run, or has written nothing.
+    /// The read may help: the closure has not run, or has written nothing.
     Possible,
-    /// The call begins it at its next poll.
+    /// The call begins the read at its next poll.
     Due,
     /// The call is known to write, or has begun that read.
     Unneeded,

@@ -18,15 +18,15 @@ use crate::txn::contention::Schedule;
 /// The next step of a call.
 #[derive(Debug)]
 pub(crate) enum MemberStep {
-    /// It runs its closure, and [reports](GroupQueue::decide) the decision. If it writes nothing
-    /// and the value is committed, it returns at once instead.
+    /// The call runs its closure, and [reports](GroupQueue::decide) the decision. If the closure
+    /// writes nothing and the value is committed, the call returns at once instead.
     Run {
         value: Option<Bytes>,
         is_committed: bool,
     },
-    /// It runs without a group. No group has written for it, or will.
+    /// The call runs without a group. No group has written for it, or will.
     Alone,
-    /// It returns. After a commit, the last run of its closure counts.
+    /// The call returns. After a commit, the last run of its closure counts.
     Done(Result<Committed>),
 }
 
@@ -59,7 +59,7 @@ impl GroupQueue {
         id
     }
 
-    /// Returns the next step of a call, or wakes it when it has one.
+    /// Returns the next step of a call, or registers `waker` if there is none yet.
     pub(crate) fn poll_member(
         &mut self,
         id: MemberId,
@@ -139,14 +139,14 @@ impl GroupQueue {
         match (&member.state, write) {
             (MemberState::Running(_), Some(value)) => self.write(id, value, now),
             (MemberState::Running(_), None) => self.depend(id),
-            // The attempt has stopped waiting for it, or the value was from a read of its own. The
-            // closure runs again with the value of a later attempt.
+            // The attempt has stopped waiting for the member, or the value was from the member's
+            // own read. The closure runs again with the value of a later attempt.
             _ => {}
         }
     }
 
-    /// Makes a member without a write wait for the commit whose value it has seen, unless that will
-    /// probably get stuck as the last one did.
+    /// Makes a member without a write wait for the commit whose value it has seen, unless that
+    /// commit will probably get stuck as the last one did.
     fn depend(&mut self, id: MemberId) {
         self.set_state(id, MemberState::Dependent);
         let member = expected(self.members.get(&id), MEMBER_STAYS);
@@ -163,7 +163,7 @@ impl GroupQueue {
             return;
         };
         let key = member.key.clone();
-        // It was admitted in time, so only its deadline itself keeps the write out now.
+        // The member was admitted in time, so only its deadline itself keeps the write out now.
         if member
             .schedule
             .deadline
@@ -182,7 +182,7 @@ impl GroupQueue {
         {
             self.set_state(id, MemberState::Written);
         } else {
-            // At the latest it fits in a key group, which has only one value.
+            // At the latest, the write fits in a key group, which has only one value.
             self.requeue(id);
         }
     }
@@ -195,17 +195,17 @@ impl GroupQueue {
     ) -> Option<(WaitFacts, Option<Arc<SharedCommit>>)> {
         let member = expected(self.members.get(&id), MEMBER_STAYS)?;
         let calls = expected(self.keys.get(&member.key), KEY_STAYS)?;
-        let of_key = member
+        let group_of_key = member
             .group
             .or(calls.owner)
             .and_then(|group| self.live_group(group));
-        // Without a group on its key it waits for a slot, or was too late for a slow group.
-        let awaited = of_key.or(self.groups.values().next());
+        // Without a group on its key, the call waits for a slot, or was too late for a slow group.
+        let awaited = group_of_key.or(self.groups.values().next());
         let failure = awaited.and_then(|group| group.backoff_cause.get());
         let failure = failure.filter(|cause| !is_lock(cause));
         let half = member.schedule.since + now.since(member.schedule.since) / 2;
         let facts = WaitFacts {
-            backoff: of_key.and_then(|group| group.backoff_cause.get()),
+            backoff: group_of_key.and_then(|group| group.backoff_cause.get()),
             store_failure: failure.or_else(|| self.store_failure.clone()),
             conflict: calls.conflict.clone(),
             is_overloaded: member.group.is_none() && calls.committed_at >= Some(half),

@@ -73,10 +73,10 @@ pub(crate) struct GroupQueue {
     /// Whether the region has split. One half may be unavailable, so the remaining calls get key
     /// groups. New calls use the queues of the new regions.
     has_split: bool,
-    /// The last failure of the store, unless it has served a group since. It is the cause of the
-    /// timeouts of calls that have sent nothing themselves.
+    /// The last failure of the store, unless the store has served a group since. This failure is
+    /// the cause of the timeouts of calls that have sent nothing themselves.
     store_failure: Option<Error>,
-    /// The request for which a slow group has waited last, unless one has had a result since.
+    /// The request for which a slow group has waited last, unless a group has had a result since.
     slow_stage: Option<GroupStage>,
     /// The last time at which a closure was running.
     closure_ran_at: Instant,
@@ -124,7 +124,7 @@ struct KeyCalls {
     owner: Option<GroupId>,
     /// Its entry among the ready keys.
     ready_as: Option<MemberId>,
-    /// The number of its next groups that have no other key.
+    /// The number of upcoming groups in which this key is kept apart from other keys.
     separate_groups: u8,
     /// Its last conflict or lock since a commit, for the errors of calls that time out.
     conflict: Option<Error>,
@@ -137,7 +137,7 @@ struct CommitGroup {
     kind: GroupKind,
     origin: GroupOrigin,
     state: GroupState,
-    /// The keys whose later calls wait for it.
+    /// The keys whose later calls wait for this group.
     keys: Vec<Key>,
     members: BTreeSet<MemberId>,
     backoff_cause: LastCause,
@@ -213,8 +213,9 @@ impl GroupQueue {
         id
     }
 
-    /// Changes the calls of a key. If some then wait and it has no group, it gets one of its own or
-    /// becomes ready.
+    /// Changes the calls of a key. If calls are then waiting and no group owns the key, the key
+    /// gets a group of its own or becomes ready. A key without calls and without a group is
+    /// removed.
     fn change_key(&mut self, key: &Key, change: impl FnOnce(&mut KeyCalls)) {
         let calls = self.keys.entry(key.clone()).or_default();
         change(calls);
@@ -240,8 +241,9 @@ impl GroupQueue {
         }
     }
 
-    /// Changes the state of a member, and wakes the tasks that have waited for that. It joins or
-    /// leaves the waiting calls of its key, and leaves its group, as the new state requires.
+    /// Changes the state of a member, and wakes the tasks that have waited for that. The member
+    /// joins or leaves the waiting calls of its key, and leaves its group, as the new state
+    /// requires.
     fn set_state(&mut self, id: MemberId, state: MemberState) {
         let Some(member) = expected(self.members.get_mut(&id), MEMBER_STAYS) else {
             return;
@@ -335,7 +337,7 @@ impl GroupQueue {
         }
     }
 
-    /// Makes a member wait for another group after one that has failed.
+    /// Makes a member wait for another group after its group has failed, and counts the failure.
     fn requeue(&mut self, id: MemberId) {
         if let Some(member) = self.member_mut(id) {
             member.failed_groups = member.failed_groups.saturating_add(1);

@@ -79,8 +79,8 @@ impl GroupQueue {
         })
     }
 
-    /// The calls that wait for the keys of a group. Of long queues it has only the newest, so that
-    /// the work for each group is bounded.
+    /// The calls that wait for the keys of a group. If many calls wait, only the newest are
+    /// returned, so that the work for each group is bounded.
     fn waiters_of(&self, id: GroupId) -> impl Iterator<Item = (MemberId, &GroupMember)> {
         let keys = self
             .live_group(id)
@@ -137,8 +137,9 @@ impl GroupQueue {
         }
     }
 
-    /// The call keeps its position meanwhile, since it may turn out to write. Only one that depends
-    /// on the attempt leaves it: its closure's next run replaces that decision.
+    /// Wakes a call to read its key itself. The call keeps its position meanwhile, since it may
+    /// turn out to write. Only a `Dependent` member leaves its attempt: its closure's next run
+    /// replaces that decision.
     pub(super) fn request_read(&mut self, id: MemberId) {
         plant!(GroupDelaysKeep => return);
         let Some(member) = expected(self.members.get_mut(&id), MEMBER_STAYS) else {

@@ -43,8 +43,9 @@ impl GroupQueue {
         self.move_to_new_group(id, self.all_members(id), origin);
     }
 
-    /// Moves members to a new group, with the keys that the others do not have. No commit that may
-    /// still succeed has their writes. If none remains, the new group also gets the slot.
+    /// Moves members to a new group, with the keys that the remaining members do not use. No commit
+    /// that may still succeed has the writes of the moved members. If no member remains, the new
+    /// group also gets the slot.
     pub(super) fn move_to_new_group(
         &mut self,
         id: GroupId,
