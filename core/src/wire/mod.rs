@@ -1,11 +1,10 @@
 //! The messages of TiKV and PD, their frames, and the batching of streams. For drivers, and for
 //! callers that send a request of their own.
 
-// command/         the table of requests and responses, their encoding, and their keyspace prefixes
+// command/         requests and responses: their table, policy, encoding and keyspace prefixes
 // context          the context of a request to a store
 // http             the requests and responses of PD's HTTP API
 // support          the features of each version of TiKV and PD
-// read_limit       the requests whose responses may be refused as too large
 // wrong_store      the responses that may come from another store
 // batch_commands/  the frames and the multiplexer of the BatchCommands stream
 // tso/             batches of timestamp requests
@@ -15,7 +14,6 @@ pub mod batch_commands;
 pub(crate) mod command;
 pub(crate) mod context;
 mod http;
-mod read_limit;
 pub(crate) mod support;
 pub mod tso;
 mod wrong_store;

@@ -1,5 +1,5 @@
 //! The table of all requests, each with its gRPC method, its field in the BatchCommands stream and
-//! its response. Everything else is derived from it.
+//! its response. The rules that depend on the kind of request are in `policy`.
 //!
 //! A [`Command`] is the body of a request without its context (region, epoch and peer). The body is
 //! built once and shared by all attempts; each attempt's context is encoded in front of it.
@@ -10,6 +10,7 @@ mod encoding;
 mod health;
 mod keys;
 mod pd;
+mod policy;
 mod refusals;
 mod rows;
 mod timeouts;
@@ -28,7 +29,6 @@ pub use self::health::{HealthCheckRequest, HealthCheckResponse, ServingStatus};
 pub use self::pd::{EtcdRangeRequest, EtcdRangeResponse, PdRequest};
 use self::pd::{RequestHeader, header_error};
 pub(crate) use self::rows::EncodedRows;
-use crate::base::Timestamp;
 
 /// A request to a store, with its response type: a message, or any [`Command`].
 pub trait TikvRequest: Clone + Into<Command> + Send + Sync + 'static {
@@ -60,6 +60,8 @@ pub trait FromRegionError {
 }
 
 /// Ties each message to the command that carries it, and to its response.
+///
+/// The first argument is the trait to implement. A row is `Variant: request type, response type;`.
 macro_rules! requests {
     ($Request:ident; $( $variant:ident: $request:ty, $response:ty; )*) => {$(
         impl From<$request> for Command {
@@ -82,7 +84,7 @@ macro_rules! requests {
     )*};
 }
 
-/// As [`requests`] for one request to PD, unless its message belongs to another method already.
+/// As [`requests`] for one request to PD, unless its row is marked `untyped`.
 macro_rules! pd_request {
     ($variant:ident: $request:ty, $response:ty) => {
         requests! { PdRequest; $variant: $request, $response; }
@@ -90,6 +92,23 @@ macro_rules! pd_request {
     ($variant:ident: $request:ty, $response:ty, untyped) => {};
 }
 
+/// Defines [`Command`] and [`Response`], with one variant for each row. The name of the variant is
+/// also the request's label. The rows of the three sections have these columns:
+///
+/// ```text
+/// store { Variant: gRPC service, gRPC method, request type, response type, batch arm; }
+/// pd    { Variant [header]: gRPC path, request type, response type, untyped; }
+/// other { Variant [context]: gRPC path, request type, response type; }
+/// ```
+///
+/// - `store`: the request has a `context` field and gets [`TikvRequest`]. The response must
+///   implement [`RegionResponse`]. The batch arm is the request's field number in the BatchCommands
+///   messages, or `None` if the request needs a unary call.
+/// - `pd`: the request gets [`PdRequest`]. The optional `[header]` names the header field of both
+///   messages. The optional `untyped` omits the trait and the conversion to `Command`, for a
+///   request type that another row already uses, or for a method with streamed responses.
+/// - `other`: the request is never batched, and gets a trait only from a separate [`requests`]. The
+///   optional `[context]` names the request's context field.
 macro_rules! catalogue {
     (
         store { $( $variant:ident: $service:literal, $method:literal, $request:ty, $response:ty, $arm:expr; )* }
@@ -485,128 +504,7 @@ impl TikvRequest for Command {
     }
 }
 
-impl Command {
-    /// The `limit` that marks a `BatchScanRegions` for a follower; PD reads it as no limit. The
-    /// mark is in the message, so that it passes drivers that copy only that.
-    pub(crate) const FOLLOWER_SCAN_LIMIT: i32 = i32::MIN;
-
-    /// Whether the request has a stream of responses.
-    pub const fn is_streamed(&self) -> bool {
-        matches!(
-            self,
-            Command::CoprocessorStream(_)
-                | Command::BatchCoprocessor(_)
-                | Command::EstablishMppConnection(_)
-                | Command::WatchMetadata(_)
-                | Command::WatchKeyspaces(_)
-                | Command::WatchGcSafePointV2(_)
-                | Command::ChangeData(_)
-        )
-    }
-
-    /// The gRPC metadata that this request needs, as names and values.
-    pub const fn metadata(&self) -> &'static [(&'static str, &'static str)] {
-        match self {
-            Command::ChangeData(_) => &[("features", "stream-multiplexing")],
-            Command::BatchScanRegions(scan) if scan.limit == Self::FOLLOWER_SCAN_LIMIT => {
-                &[("pd-allow-follower-handle", "true")]
-            }
-            _ => &[],
-        }
-    }
-
-    /// Whether a driver may keep the gRPC stream of this method open for the next request. The
-    /// client sends no such request.
-    pub const fn keeps_stream(&self) -> bool {
-        matches!(self, Command::QueryRegion(_))
-    }
-
-    /// Whether the request is exempt from limits of requests in flight: it waits for a lock, or
-    /// extends or removes locks that others wait for. Under a limit, waiters would block lock
-    /// holders, and deadlocks would go undetected.
-    pub(crate) const fn ignores_limit(&self) -> bool {
-        self.maintains_locks() || matches!(self, Command::PessimisticLock(_))
-    }
-
-    /// Whether the request keeps alive, checks or removes locks that exist.
-    pub(crate) const fn maintains_locks(&self) -> bool {
-        matches!(
-            self,
-            Command::Commit(_)
-                | Command::BatchRollback(_)
-                | Command::PessimisticRollback(_)
-                | Command::ResolveLock(_)
-                | Command::TxnHeartBeat(_)
-                | Command::CheckTxnStatus(_)
-                | Command::CheckSecondaryLocks(_)
-        )
-    }
-
-    /// The newest timestamp of a request for which TiKV allows no margin: it must not be above the
-    /// store's own next timestamp from PD. `None` for other requests.
-    pub(crate) fn exactly_checked_timestamp(&self) -> Option<Timestamp> {
-        let timestamps: &[u64] = match self {
-            Command::ScanLock(request) => &[request.max_version],
-            Command::CheckTxnStatus(request) => {
-                &[request.lock_ts, request.caller_start_ts, request.current_ts]
-            }
-            Command::CheckSecondaryLocks(request) => &[request.start_version],
-            Command::Cleanup(request) => &[request.start_version],
-            _ => return None,
-        };
-        // `u64::MAX` stands for the latest version.
-        let known = timestamps.iter().filter(|ts| **ts != u64::MAX);
-        known.max().map(|ts| Timestamp::from_u64(*ts))
-    }
-
-    /// Lowers the row limit of a scan to `max_rows`, or truncates the keys of a batch get. Returns
-    /// the number of rows that the request may then read; `u32::MAX` for other requests.
-    pub(crate) fn limit_rows(&mut self, max_rows: u32) -> u32 {
-        match self {
-            Command::Scan(kvrpcpb::ScanRequest { limit, .. })
-            | Command::RawScan(kvrpcpb::RawScanRequest { limit, .. }) => {
-                *limit = max_rows.min(*limit);
-                *limit
-            }
-            Command::BatchGet(kvrpcpb::BatchGetRequest { keys, .. })
-            | Command::RawBatchGet(kvrpcpb::RawBatchGetRequest { keys, .. }) => {
-                keys.truncate(max_rows as usize);
-                keys.len() as u32
-            }
-            _ => u32::MAX,
-        }
-    }
-
-    /// Whether the request is read-only.
-    pub(crate) const fn is_read(&self) -> bool {
-        matches!(
-            self,
-            Command::Get(_)
-                | Command::BatchGet(_)
-                | Command::BufferBatchGet(_)
-                | Command::Scan(_)
-                | Command::ScanLock(_)
-                | Command::Coprocessor(_)
-                | Command::RawGet(_)
-                | Command::RawBatchGet(_)
-                | Command::RawScan(_)
-                | Command::RawBatchScan(_)
-                | Command::RawGetKeyTtl(_)
-                | Command::RawChecksum(_)
-                | Command::MvccGetByKey(_)
-                | Command::MvccGetByStartTs(_)
-                | Command::CoprocessorStream(_)
-                | Command::BatchCoprocessor(_)
-                | Command::GetLockWaitInfo(_)
-                | Command::GetStoreSafeTs(_)
-                | Command::GetRegionProperties(_)
-                | Command::GetTiFlashSystemTable(_)
-                | Command::GetHealthFeedback(_)
-                | Command::MppIsAlive(_)
-        )
-    }
-}
-
+/// Implements the traits of region errors for responses that have a `region_error` field.
 macro_rules! region_responses {
     ($($response:ty),* $(,)?) => {$(
         impl RegionResponse for $response {
