@@ -44,7 +44,7 @@ const DELETED_KEY_BYTES_MIN: usize = 6;
 const PAGE_MAX: u32 = 10_240;
 /// The default number of requests in flight for one call.
 const CONCURRENCY: usize = 128;
-/// The same for scans, and for all calls if `stores.max_in_flight` is set.
+/// Replaces [`CONCURRENCY`] for scans, and for all calls if `stores.max_in_flight` is set.
 const LOW_CONCURRENCY: usize = 16;
 /// The default of [`requests_per_store`].
 const REQUESTS_PER_STORE: usize = 24;
@@ -146,7 +146,7 @@ pub(crate) struct RawOptions {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RawWork {
     Keys,
-    /// These have [a limit for each store](requests_per_store), too.
+    /// Requests for whole regions, which also have [a limit for each store](requests_per_store).
     WholeRegions,
     Scans,
 }
@@ -262,8 +262,8 @@ impl Raw<'_> {
         })
     }
 
-    /// The error of a write without a response. That of an atomic write is undetermined if the
-    /// write may have been executed.
+    /// The error of a write without a response. If the write is atomic and may have been executed,
+    /// the error is undetermined.
     fn write_failed(&self, failed: Failed) -> Error {
         if !(self.options.atomic && failed.may_be_applied) {
             return failed.error;
@@ -307,8 +307,8 @@ impl Raw<'_> {
         Ok((!response.not_found).then_some(ttl))
     }
 
-    /// If the key holds `previous`, writes `new`, or deletes the key if that is `None`. A
-    /// `ttl_secs` of zero never expires.
+    /// If the key holds `previous`, writes `new`, or deletes the key if `new` is `None`. If
+    /// `ttl_secs` is zero, the value never expires.
     pub(crate) async fn swap(
         &self,
         call: &mut Call<'_>,

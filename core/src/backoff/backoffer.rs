@@ -109,7 +109,7 @@ impl Backoffer {
             return Err(self.deadline_exceeded(Why::Backoff(kind), Some(cause)));
         }
         if self.is_exhausted(kind) {
-            return Err(self.exhausted(kind, cause));
+            return Err(self.exhausted_error(kind, cause));
         }
 
         self.remember(cause, now);
@@ -136,7 +136,7 @@ impl Backoffer {
             return cause;
         }
         self.remember(cause.clone(), now);
-        self.exhausted(kind, cause)
+        self.exhausted_error(kind, cause)
     }
 
     /// Limits a delay to `cap`, the remaining TTL of a lock by PD's clock. After a jump, PD's clock
@@ -157,7 +157,7 @@ impl Backoffer {
         self.history.get_or_insert_default().shared = Some(shared);
     }
 
-    /// Records a failure. [`next`](Self::next) does this for those that a backoff follows.
+    /// Records a failure. If a backoff follows the failure, [`next`](Self::next) records it.
     pub(crate) fn remember(&mut self, error: Error, at: Instant) {
         let history = self.history.get_or_insert_default();
         if let Error::Locked(lock) = &error {
@@ -185,9 +185,11 @@ impl Backoffer {
         history.kinds[kind as usize] += delay;
     }
 
-    /// Records that a recovery has ended the last backoff before `planned_end`. If the first such
-    /// retry is in vain, the call only waits for the rest of that backoff. Otherwise it would wait
-    /// longer than without the retry.
+    /// Records that a recovery has ended the last backoff before `planned_end`.
+    ///
+    /// The first backoff that ends early does not count as completed. If the retry after it fails,
+    /// the call waits only for the rest of that backoff. Otherwise the early retry would lengthen
+    /// the call's wait.
     pub(crate) fn on_ended_early(&mut self, kind: BackoffKind, planned_end: Instant) {
         let history = self.history.get_or_insert_default();
         if history.first_early_end.is_none() {
@@ -199,9 +201,10 @@ impl Backoffer {
 
     /// Schedules a backoff from `now` that a recovery may end. Returns its earliest end.
     ///
-    /// A service may serve other requests and fail this one, which must not be repeated at the rate
-    /// of their successes. So a call is at most two retries ahead of the times that it would have
-    /// had without recoveries. The second is for a service that fails again just after it returns.
+    /// A service may serve other requests and keep failing this call's request. The call must not
+    /// retry after each of those successes, so it stays at most two retries ahead of its schedule
+    /// without recoveries. The second early retry is for a service that fails again just after it
+    /// has recovered.
     pub(crate) fn schedule(&mut self, now: Instant, delay: Duration) -> Instant {
         let ends = &mut self.history.get_or_insert_default().scheduled_ends;
         let [before_last, last] = *ends;
@@ -256,8 +259,8 @@ impl Backoffer {
         self.history.as_ref().map_or(0, |h| h.failures)
     }
 
-    /// The end of the retry timeout for locks, or for other failures. The first one sets it to
-    /// `end`.
+    /// Returns the end of the retry timeout. Locks have one timeout, and all other failures share
+    /// another. If the timeout has not begun yet, this call sets its end to `end`.
     pub(crate) fn retries_until(&mut self, is_lock: bool, end: Instant) -> Instant {
         let history = self.history.get_or_insert_default();
         if is_lock {
@@ -322,7 +325,7 @@ impl Backoffer {
     }
 
     /// The error of a call that gives up instead of a backoff of this kind.
-    fn exhausted(&self, kind: BackoffKind, last: Error) -> Error {
+    fn exhausted_error(&self, kind: BackoffKind, last: Error) -> Error {
         let history = self.history.as_deref();
         let dominant = self.dominant_kind().unwrap_or(kind);
         let lock = history.and_then(|history| history.lock.clone());
@@ -377,7 +380,7 @@ fn was_cut_short(last: &Error, earlier: &Error) -> bool {
 /// The failures and backoffs of an operation. A forked backoffer has a copy.
 #[derive(Clone, Debug, Default)]
 pub(super) struct BackoffHistory {
-    /// For the callers that wait for this work.
+    /// The latest failure, for the callers that wait for this work.
     shared: Option<LastCause>,
     /// The time of all backoffs.
     pub(super) total: Duration,
@@ -386,7 +389,7 @@ pub(super) struct BackoffHistory {
     failures: u32,
     /// The end of the retry timeout, which begins with the first failure.
     retries_until: Option<Instant>,
-    /// The same for locks.
+    /// The end of the separate retry timeout for locks.
     lock_retries_until: Option<Instant>,
     /// The times at which the last two backoffs would have ended without recoveries.
     scheduled_ends: [Instant; 2],

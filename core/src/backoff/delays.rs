@@ -61,7 +61,7 @@ pub(crate) fn draw_ms(kind: BackoffKind, completed: u8, lock_base_ms: u16, rando
 }
 
 /// The first delay of a kind, in milliseconds. Of several deferred backoffs, the one with the
-/// largest is used.
+/// largest first delay is used.
 pub(crate) const fn base_ms(kind: BackoffKind) -> u32 {
     delays_of(kind).base_ms
 }
@@ -86,8 +86,8 @@ enum KindJitter {
     Equal,
 }
 
-/// Whether it is part of a wait that has an option of its own, so that turning retries off does not
-/// end it: for a pessimistic lock, or for a commit timestamp.
+/// Whether this kind waits for a pessimistic lock or for a commit timestamp. These waits have
+/// options of their own, so turning retries off does not end them.
 pub(crate) fn is_requested_wait(kind: BackoffKind) -> bool {
     matches!(kind, BackoffKind::LockTaken | BackoffKind::CommitTsLag)
 }

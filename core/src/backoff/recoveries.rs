@@ -21,7 +21,7 @@ pub(crate) struct Recoveries {
     state: Mutex<RecoveryState>,
 }
 
-/// The registration of one backoff. Dropping it removes it.
+/// The registration of one backoff, which ends when this value is dropped.
 pub(crate) struct WaitingCall<'a> {
     recoveries: &'a Recoveries,
     number: u64,
@@ -31,7 +31,7 @@ pub(crate) struct WaitingCall<'a> {
 #[derive(Debug, Default)]
 struct RecoveryState {
     watches: BTreeMap<Service, ServiceWatch>,
-    /// By the order in which they began.
+    /// The backoffs by their numbers, which follow the order in which they began.
     backoffs: BTreeMap<u64, PendingBackoff>,
     next_number: u64,
     /// The earliest time at which another call may retry.
@@ -44,17 +44,17 @@ struct RecoveryState {
 struct ServiceWatch {
     /// The time after which the watch is removed.
     until: Instant,
-    /// The time of the last evidence that it serves.
+    /// The time of the last evidence that the service serves requests.
     served_at: Option<Instant>,
-    /// The numbers of the backoffs that wait for it.
+    /// The numbers of the backoffs that wait for the service.
     waiting: BTreeSet<u64>,
 }
 
 #[derive(Debug)]
 struct PendingBackoff {
-    /// The time at which it ends without a recovery.
+    /// The time at which the backoff ends without a recovery.
     until: Instant,
-    /// The time at which it ends instead, once there is one.
+    /// The earlier time at which the backoff ends; `None` until a recovery.
     retry_at: Option<Instant>,
     waker: Option<Waker>,
 }
@@ -110,9 +110,9 @@ impl Recoveries {
         }
     }
 
-    /// Records that another server has taken over a service. The calls that have failed at the old
-    /// one skip their backoff. Those that already sleep wait for a response of the new one, which
-    /// may still be starting.
+    /// Records that another server has taken over a service. Calls that have failed at the old
+    /// server skip their backoff. Calls that are already in a backoff wait for a response of the
+    /// new server, which may still be starting.
     pub(crate) fn on_moved(&self, service: Service, now: Instant) {
         let mut state = self.state.lock();
         self.watch(&mut state, service, now).served_at = Some(now);

@@ -28,7 +28,7 @@ pub(crate) fn awaited_services(kind: BackoffKind, cause: &Error) -> Awaited {
     match kind {
         BackoffKind::PdRpc if is_pd_outage(cause) => smallvec![Service::Pd],
         BackoffKind::TikvRpc | BackoffKind::RegionMiss | BackoffKind::RegionScheduling => {
-            of_region(cause)
+            region_services(cause)
         }
         _ => Awaited::new(),
     }
@@ -50,7 +50,7 @@ fn is_refusal_of_load(error: &TransportError) -> bool {
         if *code == RESOURCE_EXHAUSTED || ServerText::RateLimit.is_in(message))
 }
 
-fn of_region(cause: &Error) -> Awaited {
+fn region_services(cause: &Error) -> Awaited {
     match cause {
         Error::Transport(failure) if !is_refusal_of_load(&failure.error) => {
             let store = failure.store.map(Service::Store);

@@ -27,8 +27,9 @@ pub struct Committed {
     /// Whether the transaction qualified for async commit, but was committed in two phases
     /// (client-go: `AsyncCommitFallback`).
     pub async_commit_fallback: bool,
-    /// Whether the transaction qualified for 1PC, but was committed in another mode. One that is
-    /// known in advance to need several requests does not qualify (client-go: `OnePCFallback`).
+    /// Whether the transaction qualified for 1PC, but was committed in another mode. A transaction
+    /// that is known in advance to need several requests does not qualify (client-go:
+    /// `OnePCFallback`).
     pub one_pc_fallback: bool,
 }
 
@@ -40,9 +41,9 @@ pub struct Committed {
 pub enum Outcome {
     /// The transaction is committed at this timestamp.
     Committed(Timestamp),
-    /// It is not committed, and never will be. It is safe to run it again.
+    /// The transaction is not committed, and never will be. Running it again is safe.
     NotCommitted,
-    /// GC has reached its start timestamp, and may have removed its records. It may have been
-    /// committed or not.
+    /// GC has reached the transaction's start timestamp, and may have removed its records. The
+    /// transaction may or may not be committed.
     TooOld,
 }

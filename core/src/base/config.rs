@@ -35,14 +35,15 @@ pub struct ProtocolConfig {
     /// The timeout of each call, with its retries, unless `with_timeout` sets another. Default
     /// none.
     pub timeout: Option<Duration>,
-    /// The multiplier for all backoff budgets. Default 2 (client-go: `BackOffWeight`). With any
-    /// other value, the budgets also apply to calls with a timeout.
+    /// The multiplier for all backoff budgets. Default 2 (client-go: `BackOffWeight`). If the
+    /// multiplier is not 2, the budgets also apply to calls with a timeout.
     pub backoff_weight: NonZeroU32,
     /// Whether a request whose leader can't be reached goes through another store, or another
     /// member of PD. Default off (client-go: `EnableForwarding`).
     pub forwarding: bool,
-    /// Whether requests with a resource group wait for its request units. Default on. If it is off,
-    /// only TiKV enforces their group's limits (client-go: `EnableResourceControl`).
+    /// Whether a request with a resource group waits for the group's request units. Default on. If
+    /// this option is off, only TiKV enforces the group's limits (client-go:
+    /// `EnableResourceControl`).
     pub resource_control: bool,
     /// Whether the cluster runs the next-generation storage engine. All reads go to leaders then,
     /// regardless of their options, and there is no fair locking. Default off (client-go: the build
@@ -107,8 +108,8 @@ pub struct PdConfig {
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub timeout: Duration,
     /// Whether the first lookup of a key's region goes to one of PD's followers, which takes load
-    /// off its leader. The leader is used if that fails, and for regions that have changed. Default
-    /// off (PD Go client: `EnableFollowerHandle`).
+    /// off PD's leader. If that lookup fails, or the region has changed, the client queries the
+    /// leader. Default off (PD Go client: `EnableFollowerHandle`).
     pub follower_reads: bool,
     /// Stops region lookups while PD is overloaded. Default never.
     pub circuit_breaker: Option<CircuitBreaker>,
@@ -143,7 +144,7 @@ pub struct CircuitBreaker {
     /// The time for which the breaker stays open. Default 10 s.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub cool_down: Duration,
-    /// The number of requests that must then succeed to close the breaker. Default 1.
+    /// The number of requests that must succeed after `cool_down` to close the breaker. Default 1.
     pub probes: u32,
 }
 
@@ -154,8 +155,8 @@ pub struct CircuitBreaker {
 #[cfg_attr(feature = "serde", serde(default, deny_unknown_fields))]
 pub struct OracleConfig {
     /// The maximum age of the cached timestamp for
-    /// [`Oracle::low_resolution`](crate::Oracle::low_resolution) and for the expiry of locks. A read
-    /// uses an older one unless a lock blocks it. Default 2 s.
+    /// [`Oracle::low_resolution`](crate::Oracle::low_resolution) and for the expiry of locks. As
+    /// long as no lock blocks a read, the read accepts an older cached timestamp. Default 2 s.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub low_resolution_interval: Duration,
     /// Whether [`Oracle::safe_timestamp`](crate::Oracle::safe_timestamp) first requests PD's
@@ -178,9 +179,9 @@ pub struct RegionConfig {
     /// The maximum random addition to `ttl`. Default 60 s.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub ttl_jitter: Duration,
-    /// Whether connecting loads all regions of the client's keys into the cache. If that does not
-    /// end within `connect_timeout`, the client connects with those that it has. Default off
-    /// (client-go: `EnablePreload`).
+    /// Whether connecting loads all regions of the client's keys into the cache. If loading does
+    /// not end within `connect_timeout`, the client connects with the regions loaded so far.
+    /// Default off (client-go: `EnablePreload`).
     pub preload: bool,
     /// The interval between background reloads of all regions of the client's keys. Default none
     /// (client-go: `RegionsRefreshInterval`).
@@ -194,20 +195,21 @@ pub struct RegionConfig {
 #[cfg_attr(feature = "serde", derive(serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(default, deny_unknown_fields))]
 pub struct StoreConfig {
-    /// The maximum number of this client's requests in flight to the regions of one store. More
-    /// fail with [`Error::TooManyRequests`]. The limit does not apply to pessimistic lock requests,
-    /// commit requests, rollbacks, lock resolution, status checks and heartbeats. It applies to
-    /// prewrites, retries and each part of a batch, so a refused raw write may be applied. A call
-    /// that sends many requests lowers its own concurrency to this limit. Default none (client-go:
-    /// `store-limit`).
+    /// The maximum number of this client's requests in flight to the regions of one store. Further
+    /// requests fail with [`Error::TooManyRequests`]. Default none (client-go: `store-limit`).
+    ///
+    /// The limit does not apply to pessimistic lock requests, commit requests, rollbacks, lock
+    /// resolution, status checks and heartbeats. It applies to prewrites, retries and each part of
+    /// a batch, so a raw write that fails with this error may have been applied. A call that sends
+    /// many requests lowers its own concurrency to this limit.
     pub max_in_flight: Option<NonZeroU32>,
     /// The timeout of a health check of a store that may be unreachable. Default 1 s
     /// (client-go: `store-liveness-timeout`).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub liveness_timeout: Duration,
-    /// The interval for reloading all stores, with their addresses and labels, from PD. Default 10
-    /// s (client-go: `StoresRefreshInterval`). After two minutes without a request to a store, it
-    /// is at least a minute.
+    /// The interval for reloading all stores, with their addresses and labels, from PD.
+    /// Default 10 s (client-go: `StoresRefreshInterval`). After two minutes without a request to a
+    /// store, the interval is at least a minute.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub refresh_interval: Duration,
 }
@@ -246,23 +248,32 @@ pub struct RequestConfig {
     pub page_size: u32,
     /// The rule for the size of a scan's pages.
     pub page_sizing: PageSizing,
-    /// The maximum number of requests in flight for one raw call. Default 0, which chooses by call:
-    /// 128, and 16 for `batch_scan`. Range deletions and checksums then send at most 24 for each
-    /// store that leads regions when the call begins; a store that takes leaders over gets their
-    /// share, too. With `stores.max_in_flight`, 0 means 16 for all calls. The limit does not apply
-    /// to the requests that one scan sends to several regions at once.
+    /// The maximum number of requests in flight for one raw call. Default 0, which chooses the
+    /// limit by call. The limit does not apply to the requests that one scan sends to several
+    /// regions at once.
+    ///
+    /// With 0, the limit is 16 for `batch_scan` and 128 for other calls. If `stores.max_in_flight`
+    /// is set, 0 means 16 for all calls.
+    ///
+    /// With 0, a range deletion or a checksum also has at most 24 requests in flight for each store
+    /// that leads regions when the call begins. If leaders move to another store during the call,
+    /// that store also gets their share of the requests.
     pub raw_concurrency: usize,
     /// The maximum size of an encoded key; the same as TiKV's `storage.max-key-size`. The encoding
-    /// of transactional keys adds one byte to every eight, so with the default of 8 KiB they can
-    /// have up to 7279 bytes. In a keyspace, its prefix counts, too.
+    /// of transactional keys adds one byte to every eight, so with the default of 8 KiB such a key
+    /// can have up to 7279 bytes. In a keyspace, the keyspace prefix counts as part of the key.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
     pub max_key_bytes: usize,
     /// The limit on the bytes of keys and values that the client's commits, lock calls, flushes and
-    /// raw writes have queued or in flight. At the limit, new ones fail with
-    /// [`Error::TooManyRequests`] before anything is sent. Clean-up and transactions that have
-    /// locks are not refused, and one write may be larger. The requests of reads, except scans,
-    /// have a separate limit of this size, at which they wait until the call's deadline, or else
-    /// for `timeout`. Default 1 GiB.
+    /// raw writes have queued or in flight. Default 1 GiB.
+    ///
+    /// At the limit, a new call of these kinds fails with [`Error::TooManyRequests`] before
+    /// anything is sent. Clean-up and transactions that have locks are not refused. A single write
+    /// may be larger than the limit.
+    ///
+    /// The requests of reads, except scans, have a separate limit of the same size. At that limit,
+    /// a read waits until the call's deadline. If the call has no deadline, the read waits for at
+    /// most `timeout`.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
     pub max_queued_bytes: usize,
     /// Whether requests name TiDB as their origin. TiKV then tolerates timestamps that are slightly
@@ -280,17 +291,18 @@ pub struct TxnConfig {
     /// The TTL of a lock that heartbeats extend. At most 24 h. Default 20 s (client-go:
     /// `ManagedLockTTL`).
     ///
-    /// So the locks of a pessimistic or large transaction whose client has crashed expire this long
-    /// after its last heartbeat. Those of a small optimistic commit expire after about 3 s.
+    /// If a client crashes, the locks of its pessimistic or large transactions expire this long
+    /// after the last heartbeat. The locks of a small optimistic commit expire after about 3 s.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub lock_ttl: Duration,
     /// The total lock wait timeout of each pessimistic lock call, unless the transaction's options
-    /// set another; zero does not wait. `scan_for_update` makes such a call for each group of rows.
-    /// Default 50 s (client-go: no limit).
+    /// set another. With zero, a lock call does not wait. `scan_for_update` makes one lock call for
+    /// each group of rows. Default 50 s (client-go: no limit).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub lock_timeout: Duration,
-    /// The first backoff of a read or a commit that meets the lock of a live transaction. Later
-    /// ones double, up to 3 s. From 2 ms to 3 s. Default 10 ms (client-go: `BackoffLockFast`).
+    /// The first backoff of a read or a commit that meets the lock of a live transaction. Each
+    /// later backoff doubles, up to 3 s. The value must be from 2 ms to 3 s. Default 10 ms
+    /// (client-go: `BackoffLockFast`).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub lock_backoff: Duration,
     /// The size of keys and values at which a region's mutations are split into several requests.
@@ -342,21 +354,24 @@ pub struct TxnConfig {
     pub max_bytes: usize,
     /// The maximum size of the reads of a [serializable](crate::TransactionOptions::serializable)
     /// transaction that writes, in bytes: the keys and values, and 80 bytes for each row and range.
-    /// Above it, reads continue, and a commit with writes or locks fails with
-    /// [`Error::TransactionTooLarge`]. Default 16 MiB.
+    /// If the reads exceed this size, the transaction can still read, but a commit with writes or
+    /// locks fails with [`Error::TransactionTooLarge`]. Default 16 MiB.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
     pub read_set_max_bytes: usize,
-    /// A region that is about to get this many keys of one transaction is split before they are
-    /// written, if one commit, lock call or flush has them, with more than `presplit_bytes`. That
-    /// spreads the load over several stores. Default 100,000.
+    /// The number of keys from which a region is split before a write. If one commit, lock call or
+    /// flush has this many keys and more than `presplit_bytes` for one region, the client splits
+    /// the region first. The split spreads the load over several stores. Default 100,000.
     pub presplit_keys: usize,
-    /// The bytes of keys and values in each part of such a split. Default 32 MiB.
+    /// The bytes of keys and values in each part of a region that is split because of
+    /// `presplit_keys`. Default 32 MiB.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
     pub presplit_bytes: usize,
-    /// Optimistic commits of this client that write the same keys run one after the other; one that
-    /// is certain to conflict fails without a request. The value is the number of keys whose last
-    /// commit is remembered. Transactions with more keys take no latches, and group commits only on
-    /// busy keys. Default none (client-go: `TxnLocalLatches`).
+    /// Enables local latches. The value is the number of keys whose last commit is remembered.
+    /// Default none (client-go: `TxnLocalLatches`).
+    ///
+    /// With latches, optimistic commits of this client that write the same keys run one after the
+    /// other, and a commit that is certain to conflict fails without a request. A transaction with
+    /// more keys than this value takes no latches. A group commit takes latches only on busy keys.
     pub local_latches: Option<NonZeroUsize>,
     /// A pipelined transaction writes to TiKV once it has this many keys in memory, and
     /// [`flush_min_bytes`](Self::flush_min_bytes). Default 10,000 (client-go: `MinFlushKeys`).
@@ -373,14 +388,18 @@ pub struct TxnConfig {
     /// limit, a transaction without locks fails to commit, lock or flush with
     /// [`Error::TooManyRequests`], before anything is sent. Default 100,000.
     pub max_background_tasks: usize,
-    /// The maximum number of stalled background tasks: those without a waiting caller, without
-    /// progress for 2 s, and with a request at a store that does not respond. Further ones stop,
-    /// and other transactions resolve their locks. No call fails because of this limit. Default 64.
+    /// The maximum number of stalled background tasks. A task is stalled if no caller waits for it,
+    /// it has made no progress for 2 s, and it has a request at a store that does not respond. At
+    /// the limit, any further task that stalls is stopped, and other transactions resolve its
+    /// locks. No call fails because of this limit. Default 64.
     pub max_stalled_tasks: usize,
-    /// The number of keys in one region from which all locks of an ended transaction there are
-    /// removed at once. Of a smaller transaction, the locks are removed key by key,
-    /// which saves TiKV a scan, until a writer meets a second one that has expired. A `get` always
-    /// removes only its own key's lock. Default 512 (client-go: `ResolveLockLiteThreshold`).
+    /// The number of keys from which the locks of an ended transaction are removed by region.
+    /// Default 512 (client-go: `ResolveLockLiteThreshold`).
+    ///
+    /// If the transaction has at least this many keys in a region, all its locks there are removed
+    /// at once. Otherwise the locks are removed key by key, which saves TiKV a scan, until a writer
+    /// meets a second expired lock of that transaction. A `get` always removes only the lock of its
+    /// own key.
     pub resolve_lock_lite_threshold: u64,
 }
 
@@ -457,11 +476,13 @@ pub enum PageSizing {
     /// `ByBytes` if [`page_size`](RequestConfig::page_size) is 256, and `Doubling` otherwise.
     #[default]
     Auto,
-    /// About 4 MiB, judging by the rows so far: from 1 to 4,096 rows. The first page has 32,
-    /// unless the scan reads only keys or has a limit of up to 256. These numbers may change.
+    /// Pages of about 4 MiB, estimated from the rows read so far. A page has from 1 to 4,096 rows.
+    /// The first page has 32 rows, unless the scan reads only keys or has a limit of up to 256.
+    /// These numbers may change.
     ByBytes,
-    /// `page_size` rows at first, and twice as many after each full page, up to 16 times as many
-    /// and at most 65,536. `into_vec` reads a limit of up to four times `page_size` at once.
+    /// The first page has `page_size` rows. The size doubles after each full page, up to 16 times
+    /// `page_size` and at most 65,536 rows. If the scan's limit is at most four times `page_size`,
+    /// `into_vec` requests all rows at once.
     Doubling,
     /// Pages of `page_size` rows, at most 65,536.
     Fixed,

@@ -38,7 +38,7 @@ pub(crate) fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
     at + rest.take_while(|(a, b)| a == b).count()
 }
 
-/// Writes the conversions that copy borrowed bytes.
+/// Implements `From<&$source>` for the newtype `$name`. `$copy` copies a slice into `Bytes`.
 macro_rules! from_borrowed {
     ($name:ident, $copy:path: $($source:ty),*) => {$(
         impl From<&$source> for $name {
@@ -66,7 +66,8 @@ macro_rules! from_pointers {
     )*};
 }
 
-/// Writes the conversions that keys and values share.
+/// Writes the methods and conversions that keys and values share. `$name` is a newtype of `Bytes`,
+/// and `$copy` copies a slice into `Bytes`.
 macro_rules! bytes_newtype {
     ($name:ident, $copy:path) => {
         impl $name {
@@ -193,8 +194,8 @@ macro_rules! bytes_newtype {
 /// client (client-go: `redact.NeedRedact`). Values that calls return as plain `Bytes` and wire
 /// messages are not redacted. The paths and responses of PD's HTTP API are.
 ///
-/// TiKV's own texts contain keys as they are stored. The client leaves those out of the refusals
-/// that it knows. With redaction, it also hides the text of any other.
+/// TiKV's own error texts contain keys as they are stored. If the client recognizes a refusal, it
+/// always leaves these keys out. With redaction, it also hides the text of any other refusal.
 ///
 /// ```
 /// use tikv_core::{Key, redact_keys};
@@ -296,9 +297,9 @@ impl From<&Key> for Value {
 
 /// A key and its value, as a read returns them.
 ///
-/// Its key and value are slices of the response, and keep all of that in memory; those of a large
-/// response also keep the ones that arrived with it. Use [`copied`](Self::copied) for rows that you
-/// keep for long.
+/// The key and the value are slices of the response, and keep the whole response in memory. If the
+/// response is large, they also keep the other responses that arrived with it. Use
+/// [`copied`](Self::copied) for rows that you keep for long.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct KvPair {
     key: Key,
@@ -332,8 +333,8 @@ impl KvPair {
     /// Copies the key and the value. Unlike a `clone`, the copy does not keep the response in
     /// memory.
     ///
-    /// The rows of a scan are slices of their response. A large response also keeps those that
-    /// arrived with it.
+    /// The rows of a scan are slices of their response. If the response is large, a row also keeps
+    /// in memory the other responses that arrived with it.
     ///
     /// ```
     /// # async fn example(snapshot: tikv_core::Snapshot) -> tikv_core::Result<()> {

@@ -186,7 +186,7 @@ impl KeyCodec {
     }
 
     /// Whether the bounds of regions are the caller's keys.
-    pub(crate) fn is_plain(self) -> bool {
+    pub(crate) fn has_plain_bounds(self) -> bool {
         self.mode == KeyMode::Raw && self.prefix.is_none()
     }
 
@@ -203,7 +203,7 @@ impl KeyCodec {
     pub(crate) fn encode_key(self, key: &Key) -> Bytes {
         match self.prefix {
             Some(prefix) => codec::encode(&[&prefix, &**key].concat()),
-            None if self.is_plain() => key.as_bytes().clone(),
+            None if self.has_plain_bounds() => key.as_bytes().clone(),
             None => codec::encode(key),
         }
     }
@@ -229,12 +229,13 @@ impl KeyCodec {
         (start, self.encode_end(range.end()))
     }
 
-    /// The first of the caller's keys that is not below a bound of PD's, `None` if all of them are.
+    /// The first of the caller's keys that is not below a bound from PD. `None` if all of the
+    /// caller's keys are below the bound.
     ///
     /// In a cluster that also has raw data, a bound may not be a valid encoding. It is rounded up
     /// to the next key, which keeps the order: every key is still in the region that holds it.
     pub(crate) fn decode_bound(self, bound: &Bytes) -> Option<Key> {
-        if self.is_plain() {
+        if self.has_plain_bounds() {
             return Some(bound.clone().into());
         }
         let mut key = codec::decode_up(bound);

@@ -7,8 +7,8 @@ use super::error::{Error, Result};
 use super::key::{Key, KeyRange};
 use super::keyspace::{ID_MAX, KeyCodec, KeyMode, PREFIX_LEN};
 
-/// Converts between the keys of a client and the two forms that the cluster has, from `codec()` of
-/// a client (client-go: `tikv.Codec`).
+/// Converts between the keys of a client and their two forms in the cluster. A client's `codec()`
+/// returns its codec (client-go: `tikv.Codec`).
 ///
 /// - A *key* is the prefix of the keyspace, if any, and the client's key. TiKV's messages,
 ///   coprocessor plans and change feeds have these.
@@ -72,13 +72,13 @@ impl KeyspaceCodec {
     pub fn decode_key(&self, stored: &[u8]) -> Result<Key> {
         match self.0.prefix() {
             Some(prefix) if stored.starts_with(&prefix) => Ok(stored[PREFIX_LEN..].into()),
-            Some(_) => Err(self.outside(format_args!("key {}", Key::from(stored)))),
+            Some(_) => Err(self.outside_keyspace_error(format_args!("key {}", Key::from(stored)))),
             None => Ok(stored.into()),
         }
     }
 
-    /// Adds the prefix of the keyspace to the bounds of a range. One without an end gets the end of
-    /// the keyspace.
+    /// Adds the prefix of the keyspace to the bounds of a range. If the range has no end, the
+    /// result ends where the keyspace ends.
     pub fn encode_range(&self, range: &KeyRange) -> KeyRange {
         let end = range.end().map(|end| self.encode_key(end));
         let end = end.or_else(|| self.0.end().map(Key::from));
@@ -101,7 +101,7 @@ impl KeyspaceCodec {
         let range = self
             .0
             .decode_range(&codec::encode(start), &end.unwrap_or_default());
-        range.ok_or_else(|| self.outside(format_args!("range {stored:?}")))
+        range.ok_or_else(|| self.outside_keyspace_error(format_args!("range {stored:?}")))
     }
 
     /// Converts a key to a region key.
@@ -115,7 +115,7 @@ impl KeyspaceCodec {
     ///
     /// The encoding is invalid, or the key is outside of the keyspace.
     pub fn decode_region_key(&self, encoded: &[u8]) -> Result<Key> {
-        if self.0.is_plain() {
+        if self.0.has_plain_bounds() {
             return Ok(encoded.into());
         }
         let stored = codec::decode(encoded).map_err(|error| {
@@ -143,11 +143,11 @@ impl KeyspaceCodec {
         let end = Bytes::copy_from_slice(end);
         let range = self.0.decode_range(&start, &end);
         range.ok_or_else(|| {
-            self.outside(format_args!("range {:?}", KeyRange::from_wire(start, end)))
+            self.outside_keyspace_error(format_args!("range {:?}", KeyRange::from_wire(start, end)))
         })
     }
 
-    fn outside(&self, what: std::fmt::Arguments<'_>) -> Error {
+    fn outside_keyspace_error(&self, what: std::fmt::Arguments<'_>) -> Error {
         let mode = self.mode();
         let id = self.keyspace_id().unwrap_or_default();
         Error::invalid_argument(format!("{what} is outside of keyspace {id} ({mode:?})"))

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// Defines [`BackoffKind`] from its variants and their names.
+/// Defines [`BackoffKind`]. A row is `Variant = "name",` with the kind's name in logs and labels.
 macro_rules! backoff_kinds {
     ($( $(#[$doc:meta])* $kind:ident = $name:literal, )*) => {
         /// The kind of failure that a backoff follows. Each has its own base, cap and jitter.

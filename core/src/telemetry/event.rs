@@ -11,9 +11,9 @@ use crate::base::{BackoffKind, Error, Key, KeyRange, Timestamp};
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Event {
-    /// A call takes longer than a second, or has failed ten times. Reported once for each call:
-    /// during the wait if the driver [sweeps](crate::driver::SlowCallWatch), else after it. Level:
-    /// warning.
+    /// A call takes longer than a second, or has failed ten times. Reported once for each call. If
+    /// the driver [sweeps](crate::driver::SlowCallWatch), the event comes while the call waits;
+    /// otherwise it comes after the wait. Level: warning.
     ///
     /// The driver of `tikv` reports it within a quarter of a second after the first second.
     /// `region` and `store` are those of the awaited request or of the last error. A region lookup
@@ -169,14 +169,14 @@ pub enum Event {
         /// The region.
         region: u64,
         /// The locked key, and the start timestamp of its transaction. `None` if the client finds
-        /// no such lock. The store may still track one; a transfer of the region's leader ends
-        /// that.
+        /// no such lock. The store may then still track a lock that is gone; a transfer of the
+        /// region's leader clears that lock.
         lock: Option<(Key, Timestamp)>,
         /// The time since the feed's checkpoint has last risen.
         waited: Duration,
     },
-    /// A [`ChangeFeed`](crate::ChangeFeed) has split a region at `r` and `s`, because writes of
-    /// keys that begin with `r` kept interrupting it. Level: warning.
+    /// A [`ChangeFeed`](crate::ChangeFeed) has split a region at the keys `r` and `s`, because
+    /// writes of keys that begin with `r` kept interrupting the feed. Level: warning.
     FeedSplitRegion {
         /// The region.
         region: u64,

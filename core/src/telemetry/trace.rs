@@ -96,10 +96,10 @@ pub enum TraceEvent {
         caller_ts: Timestamp,
         /// The number of locks.
         locks: u64,
-        /// Whether a read has met them.
+        /// Whether a read has met the locks.
         for_read: bool,
-        /// Whether only the locks that were met are removed, not all of their transactions in the
-        /// region.
+        /// Whether only the locks that were met are removed. Otherwise all locks that their
+        /// transactions have in the region are removed.
         is_lite: bool,
     },
     /// The resolution has ended. Category: `LOCK_RESOLUTION`.
@@ -113,7 +113,7 @@ pub enum TraceEvent {
         ignored: usize,
         /// The number of locks whose committed values a read may use.
         accessible: usize,
-        /// The error, if it has failed.
+        /// The error, if the resolution has failed.
         error: Option<Error>,
     },
     /// A request is sent to a store. Category: `REQUEST`.

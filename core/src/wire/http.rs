@@ -16,7 +16,7 @@ const ERROR_BODY_BYTES_MAX: usize = 512;
 /// The segments that a redacted path keeps: one for each slash of `/pd/api/v1/region/`.
 const SHOWN_SEGMENTS: usize = 5;
 /// The headers that frame a message or control its connection. The driver sets them.
-const RESERVED: [&str; 10] = [
+const RESERVED_HEADERS: [&str; 10] = [
     "connection",
     "content-length",
     "expect",
@@ -46,8 +46,8 @@ pub struct HttpRequest {
     pub method: String,
     /// The path and the query, percent-encoded, such as `/pd/api/v1/stores?state=0`.
     pub path: String,
-    /// The names and values of headers. A body is sent as `application/json` unless they have a
-    /// `content-type`.
+    /// The names and values of headers. Without a `content-type` header, a body is sent as
+    /// `application/json`.
     pub headers: Vec<(String, String)>,
     /// The body. Default empty.
     pub body: Bytes,
@@ -110,7 +110,7 @@ impl HttpRequest {
 
     /// Adds a header, unless there is one of that name.
     pub(crate) fn or_header(self, name: &str, value: &str) -> Self {
-        match find(&self.headers, name) {
+        match find_header(&self.headers, name) {
             Some(_) => self,
             None => self.with_header(name, value),
         }
@@ -168,7 +168,7 @@ impl HttpResponse {
         }
     }
 
-    /// Names the path of `request` in errors. Its query may hold keys.
+    /// Records the path of `request` for errors. The query is left out, since it may hold keys.
     pub(crate) fn of(mut self, request: &HttpRequest) -> Self {
         self.path = request.path.split('?').next().unwrap_or_default().into();
         self
@@ -176,7 +176,7 @@ impl HttpResponse {
 
     /// Returns the first value of a header. Letter case is ignored.
     pub fn header(&self, name: &str) -> Option<&str> {
-        find(&self.headers, name)
+        find_header(&self.headers, name)
     }
 
     /// Returns the response if its status is 200 to 299.
@@ -246,7 +246,7 @@ fn shown_path(path: &str) -> String {
     shown
 }
 
-fn find<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
+fn find_header<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
     let found = headers
         .iter()
         .find(|(header, _)| header.eq_ignore_ascii_case(name));
@@ -275,7 +275,10 @@ fn header_problem(name: &str, value: &str) -> Option<&'static str> {
     let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
     if !(1..=HEADER_NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_token) {
         Some("has an invalid name")
-    } else if RESERVED.iter().any(|it| it.eq_ignore_ascii_case(name)) {
+    } else if RESERVED_HEADERS
+        .iter()
+        .any(|it| it.eq_ignore_ascii_case(name))
+    {
         Some("is reserved by the protocol")
     } else if !value.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
         Some("has a value that is not printable ASCII")

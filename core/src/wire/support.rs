@@ -17,9 +17,9 @@ use crate::base::{Error, Feature, Unsupported};
 /// The versions of TiKV that have a feature.
 struct Requirement {
     feature: Feature,
-    /// All later versions have it, too.
+    /// The version from which all versions have the feature.
     since: &'static str,
-    /// The first release of an older line that has it.
+    /// The first release of an older line that has the feature.
     backported_to: Option<&'static str>,
     /// The requirement as an error states it.
     needed: &'static str,
@@ -141,7 +141,7 @@ impl Missing {
 }
 
 impl FromIterator<Missing> for Missing {
-    /// The features that any of them lacks.
+    /// The features that any of the stores lacks.
     fn from_iter<I: IntoIterator<Item = Missing>>(stores: I) -> Self {
         Missing(stores.into_iter().fold(0, |all, one| all | one.0))
     }
@@ -239,8 +239,8 @@ pub(crate) fn is_missing_in_8_5(command: &Command) -> bool {
 
 /// The error for a feature that a server lacks.
 pub(crate) fn unsupported(feature: Feature, server: String, version: Option<Arc<str>>) -> Error {
-    let of_stores = STORE_FEATURES.iter().find(|row| row.feature == feature);
-    let needed = match (of_stores, feature) {
+    let store_requirement = STORE_FEATURES.iter().find(|row| row.feature == feature);
+    let needed = match (store_requirement, feature) {
         (Some(row), _) => row.needed,
         (None, Feature::KeyspaceGc) => {
             "a next-generation cluster (Config::next_gen). On others, run GC from a client without a keyspace, and \

@@ -28,7 +28,7 @@ impl Response {
 
 fn is_suspected_by_feed(error: &cdcpb::Error, store: Option<u64>) -> bool {
     match &error.not_leader {
-        // If it names another leader, the client's cache was only out of date.
+        // If the error names another leader, the client's cache was only out of date.
         Some(hint) => hint
             .leader
             .as_ref()

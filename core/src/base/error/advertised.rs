@@ -46,7 +46,7 @@ impl Error {
         if let Error::Transport(failure) = &mut self
             && let TransportError::Connect { .. } | TransportError::Deadline { sent: false, .. } =
                 failure.error
-            && !is_local(&failure.error)
+            && !is_local_failure(&failure.error)
         {
             failure.advertiser = advertiser();
         }
@@ -56,7 +56,7 @@ impl Error {
 
 /// Whether this process has run out of file descriptors or waits for its name servers, which says
 /// nothing about the address. The text is that of the operating system, or of the driver's advice.
-fn is_local(error: &TransportError) -> bool {
+fn is_local_failure(error: &TransportError) -> bool {
     let TransportError::Connect { message, .. } = error else {
         return false;
     };

@@ -46,7 +46,7 @@ impl CommitToken {
     /// would find no record of the transaction, and report it as not committed.
     pub(crate) fn check_origin(&self, cluster_id: u64, keyspace_id: Option<u32>) -> Result<()> {
         let name = |id: Option<u32>| id.map_or("no keyspace".into(), |id| format!("keyspace {id}"));
-        let (of_token, of_client) = if self.cluster_id != cluster_id {
+        let (token_origin, client_origin) = if self.cluster_id != cluster_id {
             (
                 format!("cluster {}", self.cluster_id),
                 format!("cluster {cluster_id}"),
@@ -57,12 +57,13 @@ impl CommitToken {
             return Ok(());
         };
         Err(Error::invalid_argument(format!(
-            "the commit token is from a client of {of_token}, but this is a client of {of_client}"
+            "the commit token is from a client of {token_origin}, but this is a client of \
+             {client_origin}"
         )))
     }
 
     /// Reads the fields between the version and the checksum.
-    fn of_fields<'a>(mut fields: impl Iterator<Item = &'a str>) -> Option<Self> {
+    fn from_fields<'a>(mut fields: impl Iterator<Item = &'a str>) -> Option<Self> {
         let cluster_id = fields.next()?.parse().ok()?;
         let keyspace_id = match fields.next()? {
             NO_KEYSPACE => None,
@@ -132,7 +133,7 @@ impl FromStr for CommitToken {
             )));
         }
         // The comparison covers the checksum, and any text that the parsers of numbers tolerate.
-        let token = CommitToken::of_fields(fields).filter(|token| token.to_string() == text);
+        let token = CommitToken::from_fields(fields).filter(|token| token.to_string() == text);
         token.ok_or_else(|| {
             Error::invalid_argument(
                 "the commit token is damaged: it is incomplete, or does not match its checksum",

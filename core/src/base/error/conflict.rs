@@ -105,14 +105,15 @@ pub enum ConflictReason {
     Optimistic,
     /// A pessimistic lock request must be repeated with a newer timestamp.
     PessimisticRetry,
-    /// The transaction has been rolled back, by itself or by one that found its lock expired.
+    /// The transaction has been rolled back, by itself or by another transaction that found its
+    /// lock expired.
     SelfRolledBack,
     /// A read-committed read found a newer version.
     ReadCommittedCheck,
     /// A constraint check that was deferred to the prewrite has failed.
     LazyUniquenessCheck,
     /// A [serializable](crate::TransactionOptions::serializable) transaction has read the key, or a
-    /// range with it, and another one has written it since or is committing it.
+    /// range that contains it. Another transaction has written the key since, or is committing it.
     ReadChanged,
 }
 
@@ -176,16 +177,15 @@ pub struct Locked {
     // The check of the released API skips a hidden field, unless rustdoc sees it as deprecated.
     #[cfg_attr(doc, deprecated)]
     pub lock_type: kvrpcpb::Op,
-    /// The number of keys that its transaction locks in the region, as reported by that
-    /// transaction.
+    /// The number of keys that the lock holder locks in the region, by its own report.
     pub txn_size: u64,
-    /// The timestamp at which the key was locked; `None` if its transaction is optimistic.
+    /// The timestamp at which the key was locked; `None` if the lock holder is optimistic.
     pub for_update_ts: Option<Timestamp>,
-    /// The lowest timestamp at which its transaction can commit.
+    /// The lowest timestamp at which the lock holder can commit.
     pub min_commit_ts: Timestamp,
-    /// Whether its transaction uses async commit.
+    /// Whether the lock holder uses async commit.
     pub is_async_commit: bool,
-    /// Whether its transaction is file-based.
+    /// Whether the lock holder is a file-based transaction.
     pub is_txn_file: bool,
 }
 

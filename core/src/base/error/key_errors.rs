@@ -11,27 +11,27 @@ use super::Error;
 use crate::base::key::Key;
 use crate::base::time::Timestamp;
 
-const TOO_LARGE: Frame = Frame {
+const TOO_LARGE: MessageTemplate = MessageTemplate {
     start: "commit timestamp ",
     end: " is too large for an async commit; turn `async_commit` off",
 };
-const NO_RECORD: Frame = Frame {
+const NO_RECORD: MessageTemplate = MessageTemplate {
     start: "cannot check the status of transaction ",
     end: " has no lock, commit or rollback of it",
 };
-const NOT_ROLLED_BACK: Frame = Frame {
+const NOT_ROLLED_BACK: MessageTemplate = MessageTemplate {
     start: "TiKV did not find transaction ",
     end: ", but did not roll it back either",
 };
 const NOT_FOUND: &str = "the lock's transaction was not found";
 
 /// The fixed words around the details of a message.
-struct Frame {
+struct MessageTemplate {
     start: &'static str,
     end: &'static str,
 }
 
-impl Frame {
+impl MessageTemplate {
     fn around(&self, details: impl Display) -> Arc<str> {
         format!("{}{details}{}", self.start, self.end).into()
     }

@@ -79,9 +79,9 @@ pub enum Error {
         /// The reason, TiKV's name for it if there is one, and the next step.
         message: Arc<str>,
     },
-    /// The outcome is unknown: the response to a commit or to an atomic raw write was lost. It may
-    /// have taken effect, or may still do so, so a retry may apply the writes twice, and a read
-    /// right afterwards does not settle it.
+    /// The outcome is unknown: the response to a commit or to an atomic raw write was lost. The
+    /// write may have taken effect, or may still do so. A retry may therefore apply it twice, and a
+    /// read right afterwards does not settle the outcome.
     ///
     /// To learn the outcome of a commit, pass its [token](Undetermined::token) to
     /// [`settle`](crate::TransactionClient::settle).
@@ -107,21 +107,22 @@ pub enum Error {
     /// `Config::requests.max_queued_bytes`.
     #[doc(alias = "ErrTokenLimit")]
     TooManyRequests {
-        /// The store. The limits of the whole client have none: 0 stands for tasks, and `u64::MAX`
-        /// for bytes.
+        /// The store whose limit was reached. For a limit of the whole client, this is 0 (tasks) or
+        /// `u64::MAX` (bytes).
         store: u64,
         /// The limit in requests, tasks or bytes; `u32::MAX` if it is larger.
         limit: u32,
     },
-    /// A request would have to wait for the request units of its resource group beyond the call's
-    /// timeout, or for more than 30 s without one. The request was not sent.
+    /// A request would have to wait too long for the request units of its resource group: beyond
+    /// the call's timeout, or for more than 30 s if the call has no timeout. The request was not
+    /// sent.
     ///
     /// A later call can succeed if other calls have used up the units. But an idle group keeps only
     /// its burst limit, so a call that costs much more needs a longer timeout or a higher rate.
     Throttled {
         /// The group.
         resource_group: Arc<str>,
-        /// The time for which the request would have had to wait; `None` if PD grants none.
+        /// The time for which the request would have had to wait; `None` if PD grants no units.
         wait: Option<Duration>,
     },
     /// TiKV returned a region error that the client does not retry: the request is too large, the
@@ -130,8 +131,8 @@ pub enum Error {
     /// As the cause of another error, it can be any of TiKV's region errors. After
     /// `flashback_in_progress`, retry when the flashback has ended.
     Region(Box<RegionRefusal>),
-    /// PD returned an error or an unusable response, or the client's keyspace is disabled. It is
-    /// [temporary](Error::is_temporary) if it passes by itself, as a rate limit does.
+    /// PD returned an error or an unusable response, or the client's keyspace is disabled. If the
+    /// cause ends by itself, as a rate limit does, the error is [temporary](Error::is_temporary).
     Pd {
         /// The name of the request.
         call: &'static str,
@@ -168,8 +169,8 @@ pub enum Error {
         limit: usize,
     },
     /// The writes of a transaction exceed the maximum transaction size. A pessimistic transaction
-    /// may keep the lock of the refused key. From the commit of a serializable transaction, it
-    /// means that its reads exceed `Config::txn.read_set_max_bytes`.
+    /// may keep the lock of the refused key. If the commit of a serializable transaction returns
+    /// this error, the transaction's reads exceed `Config::txn.read_set_max_bytes`.
     #[doc(alias = "ErrTxnTooLarge")]
     TransactionTooLarge {
         /// Bytes of all keys and values.
@@ -200,11 +201,12 @@ pub enum Error {
     CommitTsLag {
         /// The timestamp that PD granted.
         commit_ts: Timestamp,
-        /// The timestamp that it had to exceed.
+        /// The timestamp that `commit_ts` had to exceed.
         wanted: Timestamp,
     },
-    /// The timestamp is below the GC safe point, so versions may be missing: read at a newer one. A
-    /// transaction that began there can't commit, since it could miss conflicts: begin a new one.
+    /// The timestamp is below the GC safe point, so versions may be missing: read at a newer
+    /// timestamp. A transaction that began below the safe point can't commit, since it could miss
+    /// conflicts: begin a new transaction.
     #[doc(alias = "ErrTxnAbortedByGC")]
     SnapshotTooOld {
         /// The read timestamp, or the start timestamp of the transaction.
@@ -247,9 +249,9 @@ pub enum Error {
         revision: i64,
     },
     /// The changes of one commit timestamp exceed the memory limit of a
-    /// [`ChangeFeed`](crate::ChangeFeed), which has delivered all earlier ones. Resume at its
-    /// checkpoint with a higher [`max_bytes`](crate::WatchRange::max_bytes), or skip them with
-    /// `after(commit_ts)`.
+    /// [`ChangeFeed`](crate::ChangeFeed). The feed has delivered all earlier changes. Resume at its
+    /// checkpoint with a higher [`max_bytes`](crate::WatchRange::max_bytes), or skip the changes of
+    /// this timestamp with `after(commit_ts)`.
     ChangesTooLarge {
         /// The commit timestamp.
         commit_ts: Timestamp,
@@ -294,8 +296,8 @@ impl Error {
     }
 
     /// Whether a new transaction that does the same may succeed (conflicts, deadlocks, locks that
-    /// were lost). An [undetermined](Error::is_undetermined) commit never is. Neither are the
-    /// `…TooOld` errors: the transaction would take as long again.
+    /// were lost). An [undetermined](Error::is_undetermined) commit is never retryable. Neither are
+    /// the `…TooOld` errors, because a new transaction would take as long again.
     pub fn is_retryable(&self) -> bool {
         matches!(
             self,

@@ -33,8 +33,9 @@ impl Undetermined {
     /// Returns the token with which to [settle](crate::TransactionClient::settle) the commit; that
     /// call has an example.
     ///
-    /// The commits of all transactions have one, also those of `transact` and of the writes in one
-    /// call. It is `None` for a raw write, and for a request that the application has built.
+    /// Every commit of a transaction has a token, including the commits of `transact` and of the
+    /// writes in one call. Returns `None` for a raw write, and for a request that the application
+    /// has built.
     pub fn token(&self) -> Option<&CommitToken> {
         self.token.as_ref()
     }

@@ -104,7 +104,8 @@ pub enum Measure<'a> {
     WriteThrottle(Duration),
     /// A commit has fetched its commit timestamp.
     CommitTimestamp(Duration),
-    /// The part of that time spent waiting for PD to pass the minimum commit timestamp.
+    /// The part of [`CommitTimestamp`](Self::CommitTimestamp) that was spent waiting for PD to pass
+    /// the minimum commit timestamp.
     CommitTimestampLag(Duration),
     /// A commit has committed its primary key, which decides the outcome.
     CommitPrimary(Duration),

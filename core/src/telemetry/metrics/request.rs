@@ -14,20 +14,21 @@ use crate::telemetry::stats::ServerStats;
 pub struct EndedRequest<'a> {
     /// The request. PD counts as store 0.
     pub request: &'a RequestInfo,
-    /// The kind of replica that it has read from, if it is a read.
+    /// The kind of replica that was read from, if the request is a read.
     pub read_from: Option<ReadFrom>,
-    /// Whether its [source](crate::RequestSource) is internal work of the application.
+    /// Whether the request's [source](crate::RequestSource) is internal work of the application.
     pub is_internal: bool,
     /// Whether the client has a [`zone`](crate::ProtocolConfig::zone), and the store a `zone`
     /// label.
     pub is_zone_known: bool,
-    /// Whether these zones are known, and differ (client-go: `AccessCrossZone`).
+    /// Whether the zones of the client and the store are known, and differ (client-go:
+    /// `AccessCrossZone`).
     pub is_cross_zone: bool,
-    /// Its source as TiKV gets it; empty if it has none.
+    /// The request's source as TiKV gets it; empty if there is none.
     pub source: &'a str,
-    /// Whether it is an attempt of a stale read, also one that the leader serves.
+    /// Whether the request is an attempt of a stale read, even if the leader serves it.
     pub is_of_stale_read: bool,
-    /// The store that has forwarded it, if any.
+    /// The store that has forwarded the request, if any.
     pub via: Option<u64>,
     /// The duration.
     pub time: Duration,
@@ -74,7 +75,7 @@ pub struct RequestInfo {
     pub attempt: u32,
     /// The encoded size, in bytes.
     pub bytes: u64,
-    /// Whether it may change data.
+    /// Whether the request may change data.
     pub is_write: bool,
     /// Whether no caller waits for it, as for lock clean-up or the commit of secondary keys.
     pub is_background: bool,
@@ -88,7 +89,7 @@ pub struct RequestInfo {
 pub struct ResponseInfo {
     /// The time from when the request was ready to be sent.
     pub time: Duration,
-    /// The part of that time that the request was queued in this process.
+    /// The part of `time` for which the request was queued in this process.
     pub queued: Duration,
     /// The encoded size, in bytes. Zero for a stream, of which only the start is reported.
     pub bytes: u64,

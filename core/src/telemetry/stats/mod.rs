@@ -215,7 +215,7 @@ pub struct CommitStats {
     pub prewrite: Duration,
     /// The time spent fetching commit timestamps.
     pub get_commit_ts: Duration,
-    /// The part of that time spent waiting for PD's clock to pass a timestamp.
+    /// The part of `get_commit_ts` that was spent waiting for PD's clock to pass a timestamp.
     pub commit_ts_lag: Duration,
     /// The time spent committing primary keys. Secondary keys are committed in the background.
     pub commit: Duration,
@@ -381,7 +381,11 @@ impl From<&kvrpcpb::ExecDetailsV2> for ServerStats {
     }
 }
 
-/// Defines totals of TiKV's details. A row names the field of TiKV's message and the report label.
+/// Defines structs that sum TiKV's execution details.
+///
+/// `Name of Message { .. }` defines the struct `Name`, and its conversion from `kvrpcpb::Message`.
+/// A row is `field: Type = wire_field, "label";`: the struct's field and its type, the message's
+/// field that it sums, and its label in the text of a report.
 macro_rules! server_stats {
     ($(
         $(#[$about:meta])*
@@ -437,7 +441,7 @@ server_stats! {
     ScanStats of ScanDetailV2 {
         /// Versions that belong to the result.
         processed_keys: u64 = processed_versions, "total_process_keys";
-        /// Their size, in bytes.
+        /// The size of the versions in `processed_keys`, in bytes.
         processed_bytes: u64 = processed_versions_size, "total_process_keys_size";
         /// Versions scanned. Far more than `processed_keys` means that old versions slow reads.
         total_keys: u64 = total_versions, "total_keys";
@@ -451,17 +455,17 @@ server_stats! {
         blocks_cached: u64 = rocksdb_block_cache_hit_count, "block_cache_hit_count";
         /// Blocks read from the disk.
         blocks_read: u64 = rocksdb_block_read_count, "block_read_count";
-        /// Their size, in bytes.
+        /// The size of the blocks read from the disk, in bytes.
         block_bytes_read: u64 = rocksdb_block_read_byte, "block_read_byte";
-        /// The time spent reading them.
+        /// The time spent reading blocks from the disk.
         block_read: Duration = rocksdb_block_read_nanos, "block_read_time";
         /// Parts of files in object storage that were found in the store's cache.
         remote_cached: u64 = ia_cache_hit_count, "ia_cache_hit_count";
-        /// Parts that had to be fetched from there.
+        /// Parts of files that had to be fetched from object storage.
         remote_read: u64 = ia_remote_read_segment_count, "ia_remote_read_count";
-        /// Their size, in bytes.
+        /// The size of the parts fetched from object storage, in bytes.
         remote_bytes_read: u64 = ia_remote_read_segment_bytes, "ia_remote_read_byte";
-        /// The time spent reading them.
+        /// The time spent reading from object storage.
         remote_read_time: Duration = ia_remote_read_segment_nanos, "ia_remote_read_time";
     }
 

@@ -12,9 +12,9 @@ const COUNTED_MAX: usize = 64;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReplicaFailures {
-    /// The first five, in order.
+    /// The first five failed attempts, in order.
     pub first: Vec<FailedAttempt>,
-    /// The number of later ones by peer and error, for at most 64 such pairs.
+    /// The number of later failed attempts by peer and error, for at most 64 such pairs.
     pub later: BTreeMap<(u64, &'static str), u64>,
 }
 

@@ -70,15 +70,15 @@ impl StageStats {
 pub struct LockStats {
     /// The calls that had keys to lock, also those that failed.
     pub calls: Tally,
-    /// Their keys, without those that the transaction had locked already.
+    /// The keys of the lock calls, except keys that the transaction had locked already.
     pub keys: u64,
     /// The keys that statements with [fair locking](crate::FairLocking) have locked by a request.
     pub fair_new: u64,
-    /// The keys whose lock such a statement has taken over from its previous attempt.
+    /// The keys whose lock a statement with fair locking has taken over from its previous attempt.
     pub fair_derived: u64,
     /// The keys of `fair_new` that were locked despite a newer commit.
     pub with_conflict: u64,
-    /// The [retries](crate::FairLocking::retry) of such statements.
+    /// The [retries](crate::FairLocking::retry) of statements with fair locking.
     pub retries: u64,
     /// The requests and waits of the calls.
     pub stage: StageStats,

@@ -9,6 +9,8 @@ impl Response {
     /// TiKV's text for the refusal of the request. Locks, conflicts and other key errors with a
     /// field of their own are not refusals.
     pub(crate) fn refusal_text(&self) -> Option<&str> {
+        // `by_field!(field, function; variants)` applies the function to that field if the response
+        // is one of the variants. Otherwise it is `None`.
         macro_rules! by_field {
             ($field:ident, $text:expr; $($variant:ident)*) => {
                 match self {
@@ -17,37 +19,37 @@ impl Response {
                 }
             };
         }
-        by_field!(error, of_one; Get Scan BatchGet BufferBatchGet Commit Cleanup BatchRollback
+        by_field!(error, abort_text; Get Scan BatchGet BufferBatchGet Commit Cleanup BatchRollback
             ScanLock ResolveLock CheckTxnStatus TxnHeartBeat CheckSecondaryLocks)
         .or(
-            by_field!(errors, of_many; Prewrite PessimisticLock PessimisticRollback Flush
+            by_field!(errors, first_abort_text; Prewrite PessimisticLock PessimisticRollback Flush
             SplitRegion),
         )
-        .or(by_field!(pairs, of_rows; RawBatchGet))
-        .or(by_field!(kvs, of_rows; RawScan RawBatchScan))
+        .or(by_field!(pairs, first_row_text; RawBatchGet))
+        .or(by_field!(kvs, first_row_text; RawScan RawBatchScan))
         .or(
-            by_field!(error, of_text; RawGet RawGetKeyTtl RawChecksum RawCompareAndSwap RawPut
-            RawBatchPut RawDelete RawBatchDelete RawDeleteRange RawCoprocessor DeleteRange
+            by_field!(error, non_empty_text; RawGet RawGetKeyTtl RawChecksum RawCompareAndSwap
+            RawPut RawBatchPut RawDelete RawBatchDelete RawDeleteRange RawCoprocessor DeleteRange
             UnsafeDestroyRange MvccGetByKey MvccGetByStartTs FlashbackToVersion
             PrepareFlashbackToVersion),
         )
-        .or(by_field!(other_error, of_text; Coprocessor CoprocessorStream BatchCoprocessor))
+        .or(by_field!(other_error, non_empty_text; Coprocessor CoprocessorStream BatchCoprocessor))
     }
 }
 
-fn of_text(text: &str) -> Option<&str> {
+fn non_empty_text(text: &str) -> Option<&str> {
     (!text.is_empty()).then_some(text)
 }
 
-fn of_one(error: &Option<Box<KeyError>>) -> Option<&str> {
-    of_text(&error.as_ref()?.abort)
+fn abort_text(error: &Option<Box<KeyError>>) -> Option<&str> {
+    non_empty_text(&error.as_ref()?.abort)
 }
 
-fn of_many(errors: &[KeyError]) -> Option<&str> {
-    errors.iter().find_map(|error| of_text(&error.abort))
+fn first_abort_text(errors: &[KeyError]) -> Option<&str> {
+    errors.iter().find_map(|error| non_empty_text(&error.abort))
 }
 
 /// A read that is refused has one row, with the error.
-fn of_rows(rows: &[KvPair]) -> Option<&str> {
-    of_one(&rows.first()?.error)
+fn first_row_text(rows: &[KvPair]) -> Option<&str> {
+    abort_text(&rows.first()?.error)
 }

@@ -10,6 +10,8 @@ impl Response {
     /// Whether the store gave up before it executed the request.
     #[inline(always)]
     pub(crate) fn is_snapshot_timeout(&self) -> bool {
+        // `by_field!(field, predicate; variants)` applies the predicate to that field if the
+        // response is one of the variants. Otherwise it is `false`.
         macro_rules! by_field {
             ($field:ident, $is_timeout:expr; $($variant:ident)*) => {
                 match self {

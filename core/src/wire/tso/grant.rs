@@ -7,9 +7,7 @@ use prost::Message;
 use tikv_proto::pdpb;
 
 use crate::base::TransportError;
-
-/// gRPC's status for an error without a more specific code.
-const UNKNOWN: u32 = 2;
+use crate::base::grpc_code::UNKNOWN;
 
 /// A response of the timestamp oracle: the last of `count` timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

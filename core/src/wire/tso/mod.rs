@@ -172,9 +172,10 @@ impl<T> TsoBatcher<T> {
         }
     }
 
-    /// A batcher that adapts to the distance of the oracle. It keeps one batch in flight, or up to
-    /// 16 if no round trip of the stream took 0.5 ms or less. Those beyond eight are spread over
-    /// the round trip. It ignores [`TsoConfig::outstanding_max`].
+    /// A batcher that adapts to the distance of the oracle. If every round trip of the stream has
+    /// taken more than 0.5 ms, up to 16 batches are in flight, and batches beyond the eighth are
+    /// spread over the round trip. Otherwise one batch is in flight. [`TsoConfig::outstanding_max`]
+    /// is ignored.
     ///
     /// The driver passes responses to [`on_reply_at`](Self::on_reply_at), and calls
     /// [`poll_batch`](Self::poll_batch) also at [`next_batch_at`](Self::next_batch_at).
@@ -192,9 +193,10 @@ impl<T> TsoBatcher<T> {
         }
     }
 
-    /// Takes two timestamps for each request, and leaves the first one unused. Async and one-phase
-    /// commits are at one above a timestamp that is in use, so the second is normally no commit
-    /// timestamp. See [`Driver::spaces_timestamps`](crate::driver::Driver::spaces_timestamps).
+    /// Takes two timestamps for each request, and leaves the first one unused. The timestamp of an
+    /// async or one-phase commit is one above a timestamp that is in use, so the request's
+    /// timestamp normally equals no such commit timestamp. See
+    /// [`Driver::spaces_timestamps`](crate::driver::Driver::spaces_timestamps).
     ///
     /// ```
     /// use tikv_core::driver::Instant;
@@ -244,8 +246,8 @@ impl<T> TsoBatcher<T> {
         batch.waiters.get_mut(index)?.completion.take()
     }
 
-    /// Whether to wake the stream's writer, because [`TsoBatcher::poll_batch`] has work. That of a
-    /// [paced](Self::paced) batcher may not be due yet.
+    /// Whether to wake the stream's writer, because [`TsoBatcher::poll_batch`] has work. If the
+    /// batcher is [paced](Self::paced), the next batch may not be due yet.
     pub fn is_ready(&self) -> bool {
         self.next_batch_at().is_some()
     }
@@ -289,8 +291,8 @@ impl<T> TsoBatcher<T> {
 
     /// Distributes the granted timestamps to the oldest outstanding batch.
     ///
-    /// It measures no round trip, so a [paced](Self::paced) batcher keeps one batch in flight. Use
-    /// [`on_reply_at`](Self::on_reply_at) for that.
+    /// This method measures no round trip, so a [paced](Self::paced) batcher would keep only one
+    /// batch in flight. With a paced batcher, use [`on_reply_at`](Self::on_reply_at).
     ///
     /// # Errors
     ///
@@ -353,7 +355,7 @@ impl<T> TsoBatcher<T> {
             *pace = Pace::default();
         }
         for batch in self.outstanding.drain(..) {
-            fail(batch.waiters, error, done);
+            fail_waiters(batch.waiters, error, done);
         }
     }
 
@@ -363,7 +365,7 @@ impl<T> TsoBatcher<T> {
             address: self.address.clone(),
             message: message.clone(),
         };
-        fail(self.waiting.drain(..), &error, done);
+        fail_waiters(self.waiting.drain(..), &error, done);
     }
 
     /// The time at which the oldest batch times out. The driver then drops the stream and calls
@@ -394,10 +396,11 @@ impl<T> TsoBatcher<T> {
     pub fn close(&mut self, done: &mut Vec<TsoDone<T>>) {
         let unsent = TransportError::Closed { sent: false };
         self.on_broken(&TransportError::Closed { sent: true }, done);
-        fail(self.waiting.drain(..), &unsent, done);
+        fail_waiters(self.waiting.drain(..), &unsent, done);
         self.is_closed = true;
     }
 
+    /// Takes the requests for one batch from the queue. Expired requests go to `done`.
     fn take_waiters(&mut self, now: Instant, done: &mut Vec<TsoDone<T>>) -> VecDeque<TsoWaiter<T>> {
         let mut waiters = std::mem::take(&mut self.spare);
         let batch_max = (self.config.batch_max / self.spacing).max(1) as usize;
@@ -433,7 +436,7 @@ impl<T> TsoBatcher<T> {
 struct TsoWaiter<T> {
     ticket: u64,
     deadline: Instant,
-    /// `None` once it was cancelled with its batch in flight.
+    /// `None` if the request was cancelled while its batch was in flight.
     completion: Option<T>,
 }
 
@@ -459,7 +462,7 @@ impl<T> SentBatch<T> {
             physical: grant.physical,
             logical: grant.logical,
         };
-        let first = first_of(grant).ok_or(impossible)?;
+        let first = first_timestamp(grant).ok_or(impossible)?;
         if first <= self.largest {
             return Err(TsoError::NotMonotonic {
                 first,
@@ -471,7 +474,7 @@ impl<T> SentBatch<T> {
 }
 
 /// The first of the granted timestamps; `None` if any of them is invalid.
-fn first_of(grant: &TsoGrant) -> Option<Timestamp> {
+fn first_timestamp(grant: &TsoGrant) -> Option<Timestamp> {
     let physical = u64::try_from(grant.physical).ok()?;
     let last = u64::try_from(grant.logical).ok()?;
     // The highest timestamps have special meanings.
@@ -494,7 +497,7 @@ fn position<T>(waiters: &VecDeque<TsoWaiter<T>>, ticket: TsoTicket) -> Option<us
         .ok()
 }
 
-fn fail<T>(
+fn fail_waiters<T>(
     waiters: impl IntoIterator<Item = TsoWaiter<T>>,
     error: &TransportError,
     done: &mut Vec<TsoDone<T>>,

@@ -1,9 +1,10 @@
 //! Decides when a batch of timestamps may follow those in flight. No I/O and no clock.
 //!
-//! With one batch in flight, a caller of a busy client waits half a round trip for its turn. So the
-//! first few are sent at once: a timer for them would add up to a millisecond to the slowest calls.
-//! Further ones are spread evenly, or they would leave in bursts. Near PD, the messages would cost
-//! more than the wait.
+//! With one batch in flight, a caller of a busy client waits half a round trip before its batch is
+//! sent. So if PD is distant, several batches are in flight. The first few batches are sent at
+//! once, since a timer would add up to a millisecond to the slowest calls. Further batches are
+//! spread evenly, or they would leave in bursts. If PD is near, more messages would cost more than
+//! the wait, so only one batch is in flight.
 //!
 //! A busy client sends a distant PD about eight messages in each round trip.
 
@@ -11,8 +12,8 @@ use std::time::Duration;
 
 /// The longest round trip at which one batch is in flight.
 const NEAR: Duration = Duration::from_micros(500);
-/// The batches in flight to a more distant PD below which the next is sent at once. Further ones
-/// are sent at this rate for each round trip.
+/// While fewer batches than this are in flight to a distant PD, the next batch is sent at once.
+/// Further batches are sent at a rate of this many for each round trip.
 const UNPACED_MAX: u32 = 8;
 /// The most batches in flight.
 const BATCHES_MAX: usize = 16;
@@ -20,8 +21,8 @@ const BATCHES_MAX: usize = 16;
 /// The pace of one stream.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
-    /// The shortest round trip of the stream. It never expires: under lasting load all recent ones
-    /// include the client's own queueing, which more messages would only make worse.
+    /// The shortest round trip of the stream. It never expires: under lasting load, all recent
+    /// round trips include the client's own queueing, which more messages would only make worse.
     shortest: Option<Duration>,
 }
 
@@ -30,7 +31,7 @@ impl Pace {
         self.shortest = Some(self.shortest.map_or(time, |shortest| shortest.min(time)));
     }
 
-    /// The time from the newest of the batches in flight to the next one. `None` if that has to
+    /// The time from the newest batch in flight to the next batch. `None` if the next batch has to
     /// wait for a response.
     pub(super) fn gap(&self, in_flight: usize) -> Option<Duration> {
         let round_trip = self.shortest.filter(|shortest| *shortest > NEAR)?;

@@ -390,8 +390,8 @@ proptest! {
         let mut batcher = limited_batcher(batch_max, outstanding_max);
         let mut now = NOW;
         // An honest oracle, and the batches that it has received on the current stream.
-let mut physical = 1i64;
-let mut logical = 0i64;
+        let mut physical = 1i64;
+        let mut logical = 0i64;
         let mut in_flight = VecDeque::new();
         let mut tickets = Vec::new();
         let mut ended = Vec::new();
@@ -425,8 +425,8 @@ let mut logical = 0i64;
                 }
                 Event::Respond(millis) => {
                     if millis > 0 {
-physical += millis;
-logical = 0;
+                        physical += millis;
+                        logical = 0;
                     }
                     if let Some(count) = in_flight.pop_front() {
                         logical += i64::from(count);

@@ -62,7 +62,7 @@ impl MuxConnection {
     }
 
     /// Starts a new generation, and returns its number.
-    pub(super) fn begin(&mut self) -> u32 {
+    pub(super) fn begin_generation(&mut self) -> u32 {
         self.life = self.life.wrapping_add(1);
         self.state = ConnectionState::Connecting;
         self.has_received = false;
@@ -78,6 +78,7 @@ impl MuxConnection {
         self.silent_since = (self.sent.len() + self.abandoned.len() > 0).then_some(now);
     }
 
+    /// Marks the connection as down, counts the failure, and starts the reconnect backoff.
     pub(super) fn fail(&mut self, now: Instant) {
         self.state = ConnectionState::Down {
             retry_at: now + reconnect_delay(self.failures),
@@ -97,14 +98,14 @@ impl MuxConnection {
     }
 
     /// Whether it is closed, and in its reconnect backoff.
-    pub(super) fn must_wait(&self, now: Instant) -> bool {
+    pub(super) fn is_in_backoff(&self, now: Instant) -> bool {
         matches!(self.state, ConnectionState::Down { retry_at } if retry_at > now)
     }
 
     /// The number of further requests of normal priority that may be sent. Cancelled requests
     /// count, since the store may still be executing them. They never take the last slot: their
     /// responses may take long, and would block all others.
-    pub(super) fn available(&self, in_flight_max: usize) -> usize {
+    pub(super) fn free_slots(&self, in_flight_max: usize) -> usize {
         let in_flight_max = in_flight_max.max(1);
         let abandoned = self.abandoned.len() - self.unlimited_abandoned;
         let abandoned = abandoned.min(in_flight_max - 1);

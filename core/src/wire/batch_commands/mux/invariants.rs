@@ -2,12 +2,12 @@
 
 use super::Mux;
 use super::connection::MuxConnection;
-use super::request::QueuedRequest;
+use super::request::MuxRequest;
 use super::slab::SlotList;
 
 impl<T> Mux<T> {
     pub(super) fn after_change(&mut self) {
-        if self.checks.is_due(self.requests.capacity_used()) {
+        if self.checks.is_due(self.requests.slot_count()) {
             self.check_invariants();
         }
     }
@@ -32,7 +32,7 @@ impl<T> Mux<T> {
             debug_assert_eq!(self.queue.occupied & (1 << index) == 0, list.is_empty());
             for request in self.requests.iter(list) {
                 debug_assert!(
-                    matches!(request, QueuedRequest::Queued { level, .. } if *level == index)
+                    matches!(request, MuxRequest::Queued { level, .. } if *level == index)
                 );
                 queued += 1;
             }
@@ -43,7 +43,7 @@ impl<T> Mux<T> {
 
     /// Returns the number of its requests in flight.
     fn check_connection(&self, index: usize, connection: &MuxConnection) -> usize {
-        let is_sent = |request: &QueuedRequest<T>| matches!(request, QueuedRequest::Sent { .. });
+        let is_sent = |request: &MuxRequest<T>| matches!(request, MuxRequest::Sent { .. });
         debug_assert!(self.requests.iter(&connection.sent).all(is_sent));
         debug_assert!(!self.requests.iter(&connection.abandoned).any(is_sent));
         self.check_in_flight(&connection.sent, index, connection.unlimited);
@@ -55,13 +55,13 @@ impl<T> Mux<T> {
     fn check_in_flight(&self, list: &SlotList, index: usize, unlimited: usize) {
         let mut limited = 0;
         for request in self.requests.iter(list) {
-            let (QueuedRequest::Sent {
+            let (MuxRequest::Sent {
                 id,
                 connection,
                 is_limited,
                 ..
             }
-            | QueuedRequest::Abandoned {
+            | MuxRequest::Abandoned {
                 id,
                 connection,
                 is_limited,

@@ -7,13 +7,13 @@
 //!   is lower;
 //! - for each of these requests, once a request or a response has had 64 KiB. A few such messages
 //!   can fill a connection, and delay the small ones behind them;
-//! - if all that it uses have been silent for 250 ms, and a request is queued or was cancelled on
-//!   them, as on a dead stream. That request does not wait for the new connection, but later ones
-//!   prefer it to a silent one;
+//! - if all connections in use have been silent for 250 ms, and a request is queued or was
+//!   cancelled on them, as on a dead stream. That request does not wait for the new connection, but
+//!   later requests prefer the new connection to a silent one;
 //! - when a stream breaks before its first response. That connection has a backoff, which would
 //!   otherwise fail the retries of its requests.
 //!
-//! It returns to one connection when the driver has closed all.
+//! When the driver has closed all connections, the multiplexer uses only one again.
 
 use std::time::Duration;
 

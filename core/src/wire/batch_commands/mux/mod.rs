@@ -66,7 +66,7 @@ pub use self::stats::{MuxStats, Pending, Silence};
 use self::connection::{ConnectionState, MuxConnection, WriterState};
 use self::load::LARGE_BYTES;
 use self::queue::{SendQueue, level};
-use self::request::QueuedRequest;
+use self::request::MuxRequest;
 use self::slab::Slab;
 use self::transitions::Retired;
 use super::frame::{Answer, RequestFrame, SplitFrame};
@@ -79,10 +79,10 @@ use crate::base::{Instant, TransportError};
 pub struct Mux<T> {
     address: Arc<str>,
     config: MuxConfig,
-    requests: Slab<QueuedRequest<T>>,
+    requests: Slab<MuxRequest<T>>,
     queue: SendQueue,
     connections: Vec<MuxConnection>,
-    /// The number of connections in use. Those after them stay closed.
+    /// The number of connections in use. Connections with a higher index stay closed.
     used: usize,
     /// Whether a request or a response was large, since all connections were last closed.
     has_large_messages: bool,
@@ -151,14 +151,14 @@ impl<T> Mux<T> {
         if self.closed {
             return Err(Rejected(entry, TransportError::Closed { sent: false }));
         }
-        if self.in_use().iter().all(|c| c.must_wait(now)) {
+        if self.in_use().iter().all(|c| c.is_in_backoff(now)) {
             return Err(Rejected(entry, self.connect_error()));
         }
 
         self.last_used = now;
         self.has_large_messages |= entry.part.len() >= LARGE_BYTES;
         let level = level(entry.priority);
-        let handle = self.requests.insert(QueuedRequest::Queued {
+        let handle = self.requests.insert(MuxRequest::Queued {
             completion: entry.completion,
             part: entry.part,
             level,
@@ -175,7 +175,7 @@ impl<T> Mux<T> {
     pub fn cancel(&mut self, now: Instant, ticket: Ticket) -> Option<Cancelled<T>> {
         let index = self.requests.resolve(ticket.0)?;
         match self.requests.take(index)? {
-            QueuedRequest::Queued {
+            MuxRequest::Queued {
                 completion, level, ..
             } => {
                 self.queue.unlink(&mut self.requests, index, level);
@@ -185,7 +185,7 @@ impl<T> Mux<T> {
                     sent: false,
                 })
             }
-            QueuedRequest::Sent {
+            MuxRequest::Sent {
                 completion,
                 id,
                 connection,
@@ -193,7 +193,7 @@ impl<T> Mux<T> {
                 at: sent_at,
                 ..
             } => {
-                let abandoned = QueuedRequest::Abandoned {
+                let abandoned = MuxRequest::Abandoned {
                     sent_at,
                     id,
                     connection,
@@ -211,7 +211,7 @@ impl<T> Mux<T> {
                     sent: true,
                 })
             }
-            abandoned @ QueuedRequest::Abandoned { .. } => {
+            abandoned @ MuxRequest::Abandoned { .. } => {
                 self.requests.replace(index, abandoned);
                 None
             }
@@ -222,11 +222,11 @@ impl<T> Mux<T> {
     pub fn is_queued(&self, ticket: Ticket) -> bool {
         let index = self.requests.resolve(ticket.0);
         let request = index.and_then(|index| self.requests.get(index));
-        matches!(request, Some(QueuedRequest::Queued { .. }))
+        matches!(request, Some(MuxRequest::Queued { .. }))
     }
 
     /// Returns a connection to open, at most once per attempt. A further connection is opened under
-    /// load. One that has closed is opened again only when a request is queued.
+    /// load. A closed connection is opened again only when a request is queued.
     pub fn poll_connect(&mut self, now: Instant) -> Option<Link> {
         // By the contract, this call follows each change.
         self.after_change();
@@ -236,7 +236,7 @@ impl<T> Mux<T> {
             return None;
         }
         let connection = self.in_use().iter().position(|c| c.may_connect(now))?;
-        let life = self.connections[connection].begin();
+        let life = self.connections[connection].begin_generation();
         Some(Link { connection, life })
     }
 
@@ -245,7 +245,7 @@ impl<T> Mux<T> {
     ///
     /// Returns `false` if the connection is no longer wanted.
     pub fn on_connected(&mut self, link: Link) -> bool {
-        let Some(connection) = self.live(link) else {
+        let Some(connection) = self.live_connection(link) else {
             return false;
         };
         if matches!(connection.state, ConnectionState::Connecting) {
@@ -264,7 +264,7 @@ impl<T> Mux<T> {
         message: &Arc<str>,
         done: &mut Vec<Done<T>>,
     ) {
-        let Some(connection) = self.live(link) else {
+        let Some(connection) = self.live_connection(link) else {
             return;
         };
         if !matches!(connection.state, ConnectionState::Connecting) {
@@ -288,7 +288,7 @@ impl<T> Mux<T> {
         error: &TransportError,
         done: &mut Vec<Done<T>>,
     ) {
-        let Some(connection) = self.live(link) else {
+        let Some(connection) = self.live_connection(link) else {
             return;
         };
         if matches!(connection.state, ConnectionState::Connecting) {
@@ -324,7 +324,7 @@ impl<T> Mux<T> {
         let ready = in_turn.filter(|index| {
             let connection = &self.connections[*index];
             matches!(connection.state, ConnectionState::Up(WriterState::Parked))
-                && (highest >= level(PRIORITY_HIGH) || connection.available(in_flight_max) > 0)
+                && (highest >= level(PRIORITY_HIGH) || connection.free_slots(in_flight_max) > 0)
         });
         self.last_woken = ready.min_by_key(|index| self.delay_risk(&self.connections[*index]))?;
 
@@ -351,12 +351,12 @@ impl<T> Mux<T> {
         // A policy that waits for more requests (client-go: `turboBatchTrigger`) would return
         // `None` here, and `next_deadline` and `poll_wake` would say when the wait is over.
         let in_flight_max = self.config.in_flight_max;
-        let connection = self.live(link)?;
+        let connection = self.live_connection(link)?;
         if !matches!(connection.state, ConnectionState::Up(_)) {
             return None;
         }
 
-        let available = connection.available(in_flight_max);
+        let available = connection.free_slots(in_flight_max);
         let parts = self.take_parts(now, link.connection, available, done);
         let connection = &mut self.connections[link.connection];
         if parts.is_empty() {
@@ -381,7 +381,7 @@ impl<T> Mux<T> {
         frame: &mut SplitFrame,
         done: &mut Vec<Done<T>>,
     ) {
-        if self.live(link).is_none() {
+        if self.live_connection(link).is_none() {
             self.stats.outdated += frame.items.len() as u64;
             frame.items.clear();
             return;
@@ -434,7 +434,7 @@ impl<T> Mux<T> {
             .requests
             .iter(&connection.sent)
             .filter_map(|request| match request {
-                QueuedRequest::Sent { deadline, .. } => Some(*deadline),
+                MuxRequest::Sent { deadline, .. } => Some(*deadline),
                 _ => None,
             });
         Some(Silence {
@@ -470,7 +470,7 @@ impl<T> Mux<T> {
         for index in 0..self.connections.len() {
             self.fail_sent(index, &TransportError::Closed { sent: true }, done);
             // No link has this generation, so later events are ignored.
-            self.connections[index].begin();
+            self.connections[index].begin_generation();
         }
     }
 
@@ -491,7 +491,7 @@ impl<T> Mux<T> {
         self.has_large_messages = false;
         for connection in &mut self.connections {
             // No link has this generation, so later events are ignored.
-            connection.begin();
+            connection.begin_generation();
             connection.state = ConnectionState::Down {
                 retry_at: Instant::ZERO,
             };
@@ -511,10 +511,10 @@ impl<T> Mux<T> {
     /// The values of the requests that are queued, or in flight and not cancelled.
     pub fn completions(&self) -> impl Iterator<Item = &T> {
         self.requests.values().filter_map(|request| match request {
-            QueuedRequest::Queued { completion, .. } | QueuedRequest::Sent { completion, .. } => {
+            MuxRequest::Queued { completion, .. } | MuxRequest::Sent { completion, .. } => {
                 Some(completion)
             }
-            QueuedRequest::Abandoned { .. } => None,
+            MuxRequest::Abandoned { .. } => None,
         })
     }
 
@@ -534,7 +534,7 @@ impl<T> Mux<T> {
         let mut pending = Pending::default();
         for connection in &self.connections {
             for request in self.requests.iter(&connection.sent) {
-                let QueuedRequest::Sent { id, at, .. } = request else {
+                let MuxRequest::Sent { id, at, .. } = request else {
                     continue;
                 };
                 let waited = now - *at;
@@ -557,8 +557,8 @@ impl<T> Mux<T> {
         pending
     }
 
-    /// The connection, if the link is of its current generation.
-    fn live(&mut self, link: Link) -> Option<&mut MuxConnection> {
+    /// The connection, unless it is down or the link belongs to an earlier generation.
+    fn live_connection(&mut self, link: Link) -> Option<&mut MuxConnection> {
         let connection = self.connections.get_mut(link.connection)?;
         let is_over = matches!(connection.state, ConnectionState::Down { .. });
         (connection.life == link.life && !is_over).then_some(connection)
@@ -567,17 +567,18 @@ impl<T> Mux<T> {
     /// The time at which the connection's oldest cancelled request expires.
     fn abandoned_until(&self, connection: &MuxConnection) -> Option<Instant> {
         match self.requests.get(connection.abandoned.front()?)? {
-            QueuedRequest::Abandoned { at, .. } => Some(*at + self.config.abandoned_ttl),
+            MuxRequest::Abandoned { at, .. } => Some(*at + self.config.abandoned_ttl),
             _ => None,
         }
     }
 
-    /// The id of the connection's oldest cancelled request, if that has expired.
+    /// The id of the connection's oldest cancelled request, if the request has expired.
     fn expired_abandoned(&self, connection: &MuxConnection, now: Instant) -> Option<u64> {
+        if now < self.abandoned_until(connection)? {
+            return None;
+        }
         match self.requests.get(connection.abandoned.front()?)? {
-            QueuedRequest::Abandoned { id, at, .. } if *at + self.config.abandoned_ttl <= now => {
-                Some(*id)
-            }
+            MuxRequest::Abandoned { id, .. } => Some(*id),
             _ => None,
         }
     }

@@ -1,7 +1,7 @@
 //! Read-only views of a multiplexer, for the metrics of a driver.
 
 use super::connection::ConnectionState;
-use super::request::QueuedRequest;
+use super::request::MuxRequest;
 use super::{Mux, Ticket};
 use crate::base::Instant;
 use crate::wire::batch_commands::frame::SplitFrame;
@@ -46,7 +46,7 @@ impl<T> Mux<T> {
     /// The time at which a request in flight was sent.
     pub fn sent_at(&self, ticket: Ticket) -> Option<Instant> {
         match self.requests.get(self.requests.resolve(ticket.0)?)? {
-            QueuedRequest::Sent { at, .. } => Some(*at),
+            MuxRequest::Sent { at, .. } => Some(*at),
             _ => None,
         }
     }
@@ -62,7 +62,7 @@ impl<T> Mux<T> {
         let items = if has_cancelled { &frame.items[..] } else { &[] };
         items.iter().filter_map(
             |item| match self.requests.get(*self.by_id.get(&item.id)?)? {
-                QueuedRequest::Abandoned { sent_at, .. } => Some(*sent_at),
+                MuxRequest::Abandoned { sent_at, .. } => Some(*sent_at),
                 _ => None,
             },
         )

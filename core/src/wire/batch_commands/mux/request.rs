@@ -67,7 +67,7 @@ pub struct Cancelled<T> {
 
 /// The state of a request until it completes.
 #[derive(Debug)]
-pub(super) enum QueuedRequest<T> {
+pub(super) enum MuxRequest<T> {
     Queued {
         completion: T,
         part: Bytes,

@@ -78,7 +78,7 @@ impl<V> Slab<V> {
     }
 
     /// The number of slots, in use or free.
-    pub(super) fn capacity_used(&self) -> usize {
+    pub(super) fn slot_count(&self) -> usize {
         self.slots.len()
     }
 

@@ -9,7 +9,7 @@ use crate::base::Instant;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Silence {
-    /// The time since which it has received nothing.
+    /// The time since which the connection has received nothing.
     pub since: Instant,
     /// The latest deadline of its requests that still have a waiter.
     pub last_deadline: Instant,
@@ -21,7 +21,7 @@ pub struct Silence {
 pub struct MuxStats {
     /// Frames handed to writers.
     pub frames: u64,
-    /// Requests in them.
+    /// Requests in the frames handed to writers.
     pub sent: u64,
     /// Responses delivered.
     pub completed: u64,
@@ -38,13 +38,13 @@ pub struct MuxStats {
 /// The requests that have waited long for a response. (client-go: `inspectPendingBatchRequests`)
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pending {
-    /// Id and waiting time of the one sent first.
+    /// The id and the waiting time of the slow request that was sent first.
     pub oldest: Option<(u64, Duration)>,
-    /// Sent 30 s ago or longer.
+    /// Requests that were sent 30 s ago or longer.
     pub slow: usize,
     /// Slow requests with an id above that of every response: the server may never have seen them.
     pub slow_unconfirmed: usize,
-    /// Sent 90 s ago or longer.
+    /// Requests that were sent 90 s ago or longer.
     pub hanging: usize,
     /// Hanging requests with an id above that of every response.
     pub hanging_unconfirmed: usize,

@@ -5,7 +5,7 @@ use hashbrown::hash_map::Entry as MapEntry;
 
 use super::Mux;
 use super::queue::level;
-use super::request::{Done, PRIORITY_HIGH, QueuedRequest};
+use super::request::{Done, MuxRequest, PRIORITY_HIGH};
 use crate::base::{Instant, TransportError};
 
 /// A request that is no longer in flight.
@@ -31,7 +31,7 @@ impl<T> Mux<T> {
         let mut bytes = 0;
         while parts.len() < count_max
             && let Some(index) = self.queue.front()
-            && let Some(&QueuedRequest::Queued {
+            && let Some(&MuxRequest::Queued {
                 ref part,
                 level: queue_level,
                 deadline,
@@ -48,7 +48,7 @@ impl<T> Mux<T> {
             }
 
             self.queue.unlink(&mut self.requests, index, queue_level);
-            let Some(QueuedRequest::Queued {
+            let Some(MuxRequest::Queued {
                 completion, part, ..
             }) = self.requests.take(index)
             else {
@@ -61,7 +61,7 @@ impl<T> Mux<T> {
             }
 
             let id = self.next_id + parts.len() as u64;
-            let sent = QueuedRequest::Sent {
+            let sent = MuxRequest::Sent {
                 completion,
                 id,
                 connection,
@@ -112,8 +112,8 @@ impl<T> Mux<T> {
         let index = *entry.get();
         // An id that arrives on another connection than its request is ignored.
         match self.requests.get(index)? {
-            QueuedRequest::Sent { connection: c, .. }
-            | QueuedRequest::Abandoned { connection: c, .. }
+            MuxRequest::Sent { connection: c, .. }
+            | MuxRequest::Abandoned { connection: c, .. }
                 if *c == connection => {}
             _ => return None,
         }
@@ -121,7 +121,7 @@ impl<T> Mux<T> {
         entry.remove();
         let connection = &mut self.connections[connection];
         let retired = match self.requests.take(index)? {
-            QueuedRequest::Sent {
+            MuxRequest::Sent {
                 completion,
                 at,
                 is_limited,
@@ -134,13 +134,13 @@ impl<T> Mux<T> {
                     sent_at: at,
                 }
             }
-            QueuedRequest::Abandoned { is_limited, .. } => {
+            MuxRequest::Abandoned { is_limited, .. } => {
                 connection.unlimited_abandoned -= usize::from(!is_limited);
                 self.requests.unlink(&mut connection.abandoned, index);
                 Retired::Abandoned
             }
             // Ruled out above.
-            QueuedRequest::Queued { .. } => Retired::Abandoned,
+            MuxRequest::Queued { .. } => Retired::Abandoned,
         };
         self.requests.free(index);
         Some(retired)
@@ -149,7 +149,7 @@ impl<T> Mux<T> {
     /// Fails all queued requests.
     pub(super) fn fail_queue(&mut self, error: &TransportError, done: &mut Vec<Done<T>>) {
         while let Some(index) = self.queue.front()
-            && let Some(QueuedRequest::Queued {
+            && let Some(MuxRequest::Queued {
                 completion, level, ..
             }) = self.requests.take(index)
         {
@@ -174,7 +174,7 @@ impl<T> Mux<T> {
         connection.unlimited_abandoned = 0;
         while let Some(index) = connection.sent.front() {
             self.requests.unlink(&mut connection.sent, index);
-            if let Some(QueuedRequest::Sent { completion, id, .. }) = self.requests.take(index) {
+            if let Some(MuxRequest::Sent { completion, id, .. }) = self.requests.take(index) {
                 self.by_id.remove(&id);
                 self.stats.failed += 1;
                 done.push(Done {
@@ -187,7 +187,7 @@ impl<T> Mux<T> {
 
         while let Some(index) = connection.abandoned.front() {
             self.requests.unlink(&mut connection.abandoned, index);
-            if let Some(QueuedRequest::Abandoned { id, .. }) = self.requests.take(index) {
+            if let Some(MuxRequest::Abandoned { id, .. }) = self.requests.take(index) {
                 self.by_id.remove(&id);
                 self.stats.abandoned += 1;
             }

@@ -21,8 +21,8 @@ trait Visitor {
     /// The bounds of a range, the lower one first. An empty end is the end of all keys.
     fn range(&mut self, start: &mut Bytes, end: &mut Bytes);
 
-    /// The bounds of a region, in PD's encoding. If it has none of the caller's keys, clears both
-    /// and returns `false`.
+    /// Visits the bounds of a region, in PD's encoding. If the region has none of the caller's
+    /// keys, clears both bounds and returns `false`.
     fn region(&mut self, start: &mut Bytes, end: &mut Bytes) -> bool;
 
     /// A position inside a region, in PD's encoding. If none of the caller's keys follow it, clears
@@ -60,7 +60,7 @@ fn visit_request(command: &mut Command, v: &mut impl Visitor) {
         }
         Command::Commit(request) => {
             keys(&mut request.keys, v);
-            optional(&mut request.primary_key, v);
+            optional_key(&mut request.primary_key, v);
         }
         Command::Cleanup(request) => v.key(&mut request.key),
         Command::BatchGet(request) => keys(&mut request.keys, v),
@@ -88,10 +88,10 @@ fn visit_request(command: &mut Command, v: &mut impl Visitor) {
         Command::RawBatchScan(request) => raw_batch_scan(request, v),
         Command::Coprocessor(request) | Command::CoprocessorStream(request) => {
             ranges(&mut request.ranges, v);
-            versioned(&mut request.versioned_ranges, v);
+            versioned_ranges(&mut request.versioned_ranges, v);
             for task in &mut request.tasks {
                 ranges(&mut task.ranges, v);
-                versioned(&mut task.versioned_ranges, v);
+                versioned_ranges(&mut task.versioned_ranges, v);
             }
         }
         Command::PessimisticLock(request) => {
@@ -122,7 +122,7 @@ fn visit_request(command: &mut Command, v: &mut impl Visitor) {
         }
         Command::SplitRegion(request) => {
             #[allow(deprecated, reason = "TiKV reads it")]
-            optional(&mut request.split_key, v);
+            optional_key(&mut request.split_key, v);
             keys(&mut request.split_keys, v);
         }
         Command::MvccGetByKey(request) => v.key(&mut request.key),
@@ -141,7 +141,7 @@ fn visit_request(command: &mut Command, v: &mut impl Visitor) {
             }
         }
         Command::GetStoreSafeTs(request) => {
-            // TiKV compares them with the bounds of its regions.
+            // TiKV compares this range with the bounds of its regions.
             let range = request.key_range.get_or_insert_default();
             v.region(&mut range.start_key, &mut range.end_key);
         }
@@ -157,9 +157,9 @@ fn visit_request(command: &mut Command, v: &mut impl Visitor) {
         | Command::HealthCheck(_)
         | Command::EtcdRange(_)
         | Command::FindGroupByKeyspaceId(_) => {}
-        // `feed` encodes its bounds.
+        // The module `feed` encodes the bounds in this request.
         Command::ChangeData(_) => {}
-        // `pd` encodes the bounds in them.
+        // The module `pd` encodes the bounds in these requests.
         pd_command!() | Command::AddResourceGroup(_) | Command::ModifyResourceGroup(_) => {}
     }
 }
@@ -220,7 +220,7 @@ fn visit_response(response: &mut Response, v: &mut impl Visitor) {
         }
         Response::MvccGetByKey(response) => mvcc_info(response.info.as_deref_mut(), v),
         Response::MvccGetByStartTs(response) => {
-            optional(&mut response.key, v);
+            optional_key(&mut response.key, v);
             mvcc_info(response.info.as_deref_mut(), v);
         }
         // TiKV returns the lock waits of all keyspaces.
@@ -261,7 +261,7 @@ fn visit_response(response: &mut Response, v: &mut impl Visitor) {
         | Response::FindGroupByKeyspaceId(_) => {}
         // `feed` filters the rows, which can be of other keyspaces.
         Response::ChangeData(_) => {}
-        // `cluster` decodes the bounds in them.
+        // The module `cluster` decodes the bounds in these responses.
         pd_response!() | Response::AddResourceGroup(_) | Response::ModifyResourceGroup(_) => {}
     }
 }
@@ -275,6 +275,7 @@ fn scan_range(start: &mut Bytes, end: &mut Bytes, is_reverse: bool, v: &mut impl
     }
 }
 
+/// Visits the ranges of a batch scan, after it has made their implied ends explicit.
 fn raw_batch_scan(request: &mut kvrpcpb::RawBatchScanRequest, v: &mut impl Visitor) {
     // To TiKV, a range without an end goes on to the start of the next one.
     let starts = request.ranges.iter().map(|range| range.start_key.clone());
@@ -290,16 +291,16 @@ fn raw_batch_scan(request: &mut kvrpcpb::RawBatchScanRequest, v: &mut impl Visit
 }
 
 /// An optional key; empty means absent.
-fn optional(key: &mut Bytes, v: &mut impl Visitor) {
+fn optional_key(key: &mut Bytes, v: &mut impl Visitor) {
     if !key.is_empty() {
         v.key(key);
     }
 }
 
-/// An informational key. One of another keyspace is cleared, and is not an error.
-fn informational(key: &mut Bytes, v: &mut impl Visitor) {
+/// Visits an informational key. A key of another keyspace is cleared, and is not an error.
+fn informational_key(key: &mut Bytes, v: &mut impl Visitor) {
     if v.is_own(key) {
-        optional(key, v);
+        optional_key(key, v);
     } else {
         key.clear();
     }
@@ -329,7 +330,7 @@ fn ranges<'a>(
     }
 }
 
-fn versioned(versioned: &mut [coprocessor::VersionedKeyRange], v: &mut impl Visitor) {
+fn versioned_ranges(versioned: &mut [coprocessor::VersionedKeyRange], v: &mut impl Visitor) {
     ranges(versioned.iter_mut().filter_map(|it| it.range.as_mut()), v);
 }
 
@@ -352,7 +353,7 @@ fn coprocessor(response: &mut coprocessor::Response, v: &mut impl Visitor) {
 fn pairs(pairs: &mut [kvrpcpb::KvPair], v: &mut impl Visitor) {
     for pair in pairs {
         key_error(&mut pair.error, v);
-        optional(&mut pair.key, v);
+        optional_key(&mut pair.key, v);
     }
 }
 
@@ -375,16 +376,18 @@ fn region_error(error: &mut errorpb::Error, v: &mut impl Visitor) {
 }
 
 fn key_errors(errors: &mut [kvrpcpb::KeyError], v: &mut impl Visitor) {
-    errors.iter_mut().for_each(|error| in_key_error(error, v));
+    errors
+        .iter_mut()
+        .for_each(|error| key_error_fields(error, v));
 }
 
 fn key_error(error: &mut Option<Box<kvrpcpb::KeyError>>, v: &mut impl Visitor) {
     if let Some(error) = error {
-        in_key_error(error, v);
+        key_error_fields(error, v);
     }
 }
 
-fn in_key_error(error: &mut kvrpcpb::KeyError, v: &mut impl Visitor) {
+fn key_error_fields(error: &mut kvrpcpb::KeyError, v: &mut impl Visitor) {
     let kvrpcpb::KeyError {
         locked,
         // Texts of TiKV's, which may name keys as they are stored.
@@ -412,7 +415,7 @@ fn in_key_error(error: &mut kvrpcpb::KeyError, v: &mut impl Visitor) {
         v.key(&mut deadlock.lock_key);
         v.key(&mut deadlock.deadlock_key);
         let waits = deadlock.wait_chain.iter_mut();
-        waits.for_each(|wait| informational(&mut wait.key, v));
+        waits.for_each(|wait| informational_key(&mut wait.key, v));
     }
     if let Some(mismatch) = primary_mismatch {
         locks(mismatch.lock_info.as_deref_mut(), v);
@@ -428,7 +431,7 @@ fn in_key_error(error: &mut kvrpcpb::KeyError, v: &mut impl Visitor) {
     ];
     keys.into_iter().flatten().for_each(|key| v.key(key));
     for info in debug_info.iter_mut().flat_map(|info| &mut info.mvcc_info) {
-        informational(&mut info.key, v);
+        informational_key(&mut info.key, v);
         mvcc_info(info.mvcc.as_deref_mut(), v);
     }
 }
@@ -444,9 +447,9 @@ fn locks<'a>(found: impl IntoIterator<Item = &'a mut kvrpcpb::LockInfo>, v: &mut
 
 fn mvcc_info(info: Option<&mut kvrpcpb::MvccInfo>, v: &mut impl Visitor) {
     if let Some(lock) = info.and_then(|info| info.lock.as_mut()) {
-        informational(&mut lock.primary, v);
+        informational_key(&mut lock.primary, v);
         lock.secondaries
             .iter_mut()
-            .for_each(|key| informational(key, v));
+            .for_each(|key| informational_key(key, v));
     }
 }

@@ -20,10 +20,10 @@ impl Command {
     /// Converts the caller's keys to stored keys. Called once per request, not per attempt.
     pub(crate) fn add_prefixes(&mut self, codec: KeyCodec) {
         if let (Some(prefix), Some(end)) = (codec.prefix(), codec.end()) {
-            let mut size = Size { bytes: 0 };
+            let mut size = PrefixedSize { bytes: 0 };
             visit_request(self, &mut size);
             let buffer = BytesMut::with_capacity(size.bytes);
-            let mut add = Add {
+            let mut add = AddPrefix {
                 codec,
                 prefix,
                 end,
@@ -46,12 +46,12 @@ impl Response {
         address: &Arc<str>,
     ) -> Result<(), TransportError> {
         let Some(prefix) = codec.prefix() else {
-            if !codec.is_plain() {
+            if !codec.has_plain_bounds() {
                 visit_response(self, &mut DecodeBounds(codec));
             }
             return Ok(());
         };
-        let mut remove = Remove {
+        let mut remove = RemovePrefix {
             codec,
             prefix,
             found_foreign: false,
@@ -67,12 +67,12 @@ impl Response {
     }
 }
 
-/// Counts the bytes that [`Add`] will write, except for the longer ends of the last keyspace.
-struct Size {
+/// Counts the bytes that [`AddPrefix`] writes, except for the longer ends of the last keyspace.
+struct PrefixedSize {
     bytes: usize,
 }
 
-impl Visitor for Size {
+impl Visitor for PrefixedSize {
     fn key(&mut self, key: &mut Bytes) {
         self.bytes += PREFIX_LEN + key.len();
     }
@@ -95,7 +95,7 @@ impl Visitor for Size {
 }
 
 /// Adds the prefix to the keys of a request.
-struct Add {
+struct AddPrefix {
     codec: KeyCodec,
     prefix: [u8; PREFIX_LEN],
     /// The first key after the keyspace.
@@ -104,7 +104,7 @@ struct Add {
     buffer: BytesMut,
 }
 
-impl Add {
+impl AddPrefix {
     fn write(&mut self, prefix: [u8; PREFIX_LEN], key: &[u8]) -> Bytes {
         self.buffer.put_slice(&prefix);
         self.buffer.put_slice(key);
@@ -117,7 +117,7 @@ impl Add {
     }
 }
 
-impl Visitor for Add {
+impl Visitor for AddPrefix {
     fn key(&mut self, key: &mut Bytes) {
         *key = self.write(self.prefix, key);
     }
@@ -161,14 +161,14 @@ impl Visitor for Add {
 }
 
 /// Removes the prefix from the keys of a response.
-struct Remove {
+struct RemovePrefix {
     codec: KeyCodec,
     prefix: [u8; PREFIX_LEN],
     /// Whether a key did not have the prefix.
     found_foreign: bool,
 }
 
-impl Visitor for Remove {
+impl Visitor for RemovePrefix {
     fn key(&mut self, key: &mut Bytes) {
         if key.starts_with(&self.prefix) {
             key.advance(PREFIX_LEN);

@@ -740,7 +740,7 @@ fn a_steady_load_does_not_grow_the_slab_or_the_id_map() {
             capacity = mux.by_id.capacity();
         }
     }
-    assert_eq!(mux.requests.capacity_used(), 16);
+    assert_eq!(mux.requests.slot_count(), 16);
     assert_eq!(mux.by_id.capacity(), capacity);
 }
 

@@ -254,7 +254,7 @@ impl World {
     }
 
     /// How many more requests the connection may send: cancelled ones leave one slot.
-    fn available(&self, link: Link) -> usize {
+    fn free_slots(&self, link: Link) -> usize {
         let max = self.config.in_flight_max;
         let sent = self.count_limited(|it| matches!(it, Stage::Sent(l, _) if l == link));
         let abandoned = self.count_limited(|it| matches!(it, Stage::Abandoned(l, ..) if l == link));
@@ -263,7 +263,7 @@ impl World {
 
     fn write(&mut self, link: Link) {
         let queued = self.queued();
-        let mut available = self.available(link);
+        let mut available = self.free_slots(link);
         let mut expected = Vec::new();
         let mut expired = Vec::new();
         let mut bytes = 0;
@@ -418,7 +418,7 @@ impl World {
         }
         if self.awake.is_empty() && !self.up.is_empty() && !self.queued().is_empty() {
             // No writer will poll, so none may have room.
-            let stuck = self.up.iter().all(|l| self.available(*l) == 0);
+            let stuck = self.up.iter().all(|l| self.free_slots(*l) == 0);
             assert!(stuck, "a writer should have been woken");
         }
     }
