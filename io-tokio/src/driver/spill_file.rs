@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use crate::runtime::sync::lock;
 
 /// The most threads that the files of a driver use. A disk that hangs must not take all of tokio's,
-/// which also resolve host names.
+/// which the application uses too.
 const THREADS_MAX: usize = 8;
 /// The disk space that spill files leave free. On a small disk, the reserve is a twentieth of the
 /// disk instead.
