@@ -52,7 +52,8 @@ async fn a_watch_keeps_its_connection_until_it_is_dropped() {
     let mut watch = pd.watch_metadata(KeyRange::all(), None).await.unwrap();
     assert!(timeout(secs(1), watch.try_next()).await.is_err());
     let connection = setup.network.connections(&setup.pd).remove(0);
-    sleep(secs(3)).await;
+    // Between two checks for idleness, so that the drop does not race with one of them.
+    sleep(secs(7) / 2).await;
     assert!(connection.is_open());
     drop(watch);
     sleep(secs(1)).await;

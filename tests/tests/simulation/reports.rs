@@ -133,9 +133,10 @@ fn a_report_explains_a_client_that_was_kept_across_a_crash() {
 #[test]
 fn a_run_that_passes_does_not_call_the_closure_of_a_log_line() {
     tikv_mock::simulate("lazy", async |sim| {
+        let client = sim.client().await?;
         sim.start_faults();
         sim.log(|| panic!("the line is not needed"));
-        sim.client().await?.get("a").await.ok();
+        client.get("a").await.ok();
         Ok(())
     });
 }
