@@ -469,11 +469,11 @@ mod keyword {
     /// that is not in this list.
     static SPELLINGS: LazyLock<Vec<&str>> = LazyLock::new(|| {
         let spell = |name: &str, capitals: u32| -> &'static str {
-            let letter = |(at, letter): (usize, char)| match (capitals >> at) & 1 {
+            let set_case = |(at, letter): (usize, char)| match (capitals >> at) & 1 {
                 0 => letter,
                 _ => letter.to_ascii_uppercase(),
             };
-            name.char_indices().map(letter).collect::<String>().leak()
+            name.char_indices().map(set_case).collect::<String>().leak()
         };
         // Each name has four letters, and each bit of `capitals` selects the case of one.
         let all = (0..16).flat_map(|capitals| NAMES.map(|name| spell(name, capitals)));
@@ -516,10 +516,11 @@ mod keyword {
         }
 
         fn visit_str<E: Error>(self, text: &str) -> Result<Compression, E> {
-            let mut known = NAMES.into_iter().zip(VALUES);
-            let found = known.find(|(name, _)| name.eq_ignore_ascii_case(text.trim()));
-            let value = found.map(|(_, value)| value);
-            value.ok_or_else(|| E::unknown_variant(text, &NAMES))
+            let is_match = |name: &&str| name.eq_ignore_ascii_case(text.trim());
+            match NAMES.iter().position(is_match) {
+                Some(index) => Ok(VALUES[index]),
+                None => Err(E::unknown_variant(text, &NAMES)),
+            }
         }
 
         fn visit_bytes<E: Error>(self, text: &[u8]) -> Result<Compression, E> {

@@ -19,6 +19,7 @@
 // Tests: `cargo test --workspace --lib --test over_grpc -- driver:: life_cycle:: endings::`
 
 mod call_reply;
+mod grpc_call;
 mod inner;
 mod spill_file;
 mod ticket;
@@ -195,7 +196,7 @@ impl Driver for TokioDriver {
     }
 
     fn report(&self, event: &Event) {
-        let is_repeated = self.handle.inner.warnings.is_repeated(event, || self.now());
+        let is_repeated = self.handle.inner.warnings.record(event, || self.now());
         Library::Events.call(|| log::write(event, is_repeated));
         #[cfg(feature = "metrics")]
         self.handle.inner.metrics.on_event(event);

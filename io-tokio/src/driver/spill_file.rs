@@ -25,13 +25,16 @@ const RESERVE_BYTES: u64 = 64 << 20;
 #[derive(Clone, Debug)]
 pub(super) struct FileThreads {
     runtime: Handle,
-    free: Arc<Semaphore>,
+    free_threads: Arc<Semaphore>,
 }
 
 impl FileThreads {
     pub(super) fn new(runtime: Handle) -> Self {
-        let free = Arc::new(Semaphore::new(THREADS_MAX));
-        FileThreads { runtime, free }
+        let free_threads = Arc::new(Semaphore::new(THREADS_MAX));
+        FileThreads {
+            runtime,
+            free_threads,
+        }
     }
 
     /// Creates a file without a name, which the system removes when it is closed.
@@ -55,9 +58,9 @@ impl FileThreads {
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let thread = self.free.clone().acquire_owned().await;
+        let permit = self.free_threads.clone().acquire_owned().await;
         let task = self.runtime.spawn_blocking(move || {
-            let _thread = thread;
+            let _permit = permit;
             work()
         });
         task.await?
@@ -98,13 +101,7 @@ impl SpillFile for UnnamedFile {
         let end = offset.saturating_add(data.len() as u64);
         let write = move |file: &mut File| {
             let len = file.metadata()?.len();
-            // Other feeds and programs write too, so the free space is read for each write. Some
-            // file systems do not report it.
-            if end > len
-                && let Ok(disk) = fs4::statvfs(&folder)
-                && disk.total_space() > 0
-                && !may_grow(len, end, disk.available_space(), disk.total_space())
-            {
+            if end > len && is_disk_too_full(&folder, len, end) {
                 return Err(io::Error::new(
                     io::ErrorKind::StorageFull,
                     "the disk is almost full",
@@ -130,9 +127,20 @@ impl Drop for UnnamedFile {
     }
 }
 
+/// Whether the disk of `folder` lacks the space for a file to grow from `len` to `end` bytes.
+/// `false` if the file system does not report its space.
+fn is_disk_too_full(folder: &Path, len: u64, end: u64) -> bool {
+    // Other feeds and programs write too, so the free space is read for each write.
+    let Ok(disk) = fs4::statvfs(folder) else {
+        return false;
+    };
+    disk.total_space() > 0 && !may_grow(len, end, disk.available_space(), disk.total_space())
+}
+
 /// Whether a file may grow from `len` to `end` bytes. The remaining free space must be at least the
 /// reserve, and at least a tenth of the space that would be free without the file.
 fn may_grow(len: u64, end: u64, available: u64, total: u64) -> bool {
+    // A ninth of the file is a tenth of the file and the reserve together.
     let reserve = RESERVE_BYTES.min(total / 20).max(end / 9);
     available.saturating_sub(reserve) >= end - len
 }

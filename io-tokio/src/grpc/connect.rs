@@ -33,7 +33,7 @@ const ATTEMPT_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of concurrent attempts.
 const ATTEMPTS_MAX: usize = 5;
 /// The duration from which a name lookup counts as the cause of a request's timeout.
-const LATE_LOOKUP: Duration = Duration::from_millis(250);
+const SLOW_LOOKUP: Duration = Duration::from_millis(250);
 
 /// Makes the connections of a driver, and the headers of their calls.
 #[derive(Debug)]
@@ -45,6 +45,13 @@ pub(crate) struct Dialer {
     tcp: Tcp,
     paths: Mutex<BTreeMap<Arc<str>, Arc<NetworkPath>>>,
     has_connected: AtomicBool,
+}
+
+/// A byte stream on which no request has been sent yet.
+pub(crate) struct Http1Stream {
+    pub(crate) stream: BoxStream,
+    /// The server's `host:port`.
+    pub(crate) authority: String,
 }
 
 impl Dialer {
@@ -75,7 +82,7 @@ impl Dialer {
     /// from being sent, the error names the lookup.
     pub(crate) fn timeout_error(&self, address: &Arc<str>, sent: bool) -> TransportError {
         let address = address.clone();
-        if !sent && let Some(message) = self.path(&address).late_lookup(LATE_LOOKUP) {
+        if !sent && let Some(message) = self.path(&address).slow_lookup_message(SLOW_LOOKUP) {
             let message = message.into();
             return TransportError::Connect { address, message };
         }
@@ -124,18 +131,20 @@ impl Dialer {
             if let Ok(Some(result)) = timeout(ATTEMPT_INTERVAL, attempts.next()).await {
                 return result;
             }
+            // No attempt has ended in time, so the next one begins at another IP address.
             path.skip_address();
         }
     }
 
-    /// Opens a byte stream for HTTP/1.1 to a URL of PD. Returns it with the server's `host:port`.
+    /// Opens a byte stream for HTTP/1.1 to a URL of PD.
     pub(crate) async fn connect_http1(
         &self,
         url: &Arc<str>,
-    ) -> Result<(BoxStream, String), TransportError> {
+    ) -> Result<Http1Stream, TransportError> {
         let start = |stream, origin: Uri| {
             let authority = origin.authority().map(ToString::to_string);
-            std::future::ready(Ok((stream, authority.unwrap_or_default())))
+            let authority = authority.unwrap_or_default();
+            std::future::ready(Ok(Http1Stream { stream, authority }))
         };
         self.attempt(url, HttpVersion::One, start).await
     }
@@ -148,12 +157,12 @@ impl Dialer {
         version: HttpVersion,
         start: impl FnOnce(BoxStream, Uri) -> F,
     ) -> Result<T, TransportError> {
-        let (server, origin) = self
-            .parse(address)
-            .map_err(|message| TransportError::Address {
-                address: address.clone(),
-                message: message.into(),
-            })?;
+        let invalid = |message: String| TransportError::Address {
+            address: address.clone(),
+            message: message.into(),
+        };
+        let server = self.parse(address).map_err(invalid)?;
+        let origin = server.uri(self.tls.is_some()).map_err(invalid)?;
         let mapped = self.address_map.get(&server);
         let path = self.path(address);
         let tcp = self.tcp.begin_attempt(&path);
@@ -181,7 +190,7 @@ impl Dialer {
             }
             Ok(Ok(Err(error))) => error,
             Ok(Err(panic)) => io::Error::other(&*panic),
-            Err(_) => match path.late_lookup(Duration::ZERO) {
+            Err(_) => match path.slow_lookup_message(Duration::ZERO) {
                 Some(text) if stage == ConnectStage::Stream => {
                     io::Error::new(io::ErrorKind::TimedOut, text)
                 }
@@ -199,21 +208,19 @@ impl Dialer {
         Err(failure.into_error(address))
     }
 
-    /// Returns the server's address and the origin of its requests. Only `Config::tls` turns TLS
-    /// on. Without it, an `https` URL is an error, not a plain connection.
-    fn parse(&self, address: &str) -> Result<(Address, Uri), String> {
+    /// Parses the server's address. Only `Config::tls` turns TLS on. Without it, an `https` URL is
+    /// an error, not a plain connection.
+    fn parse(&self, address: &str) -> Result<Address, String> {
         let is_tls = self.tls.is_some();
         if !is_tls && address.starts_with("https://") {
             return Err("the address asks for TLS, but `Config::tls` is not set".into());
         }
-        let server = Address::parse(address)?.with_default_port(is_tls);
-        let origin = server.uri(is_tls)?;
-        Ok((server, origin))
+        Ok(Address::parse(address)?.with_default_port(is_tls))
     }
 
-    /// The application's headers for a request for `path` to the server at `authority`.
-    pub(crate) fn headers(&self, authority: &str, path: &str) -> tikv_core::Result<HeaderMap> {
-        self.connector.headers(authority, path)
+    /// The application's headers for a request for `uri_path` to the server at `authority`.
+    pub(crate) fn headers(&self, authority: &str, uri_path: &str) -> tikv_core::Result<HeaderMap> {
+        self.connector.headers(authority, uri_path)
     }
 
     /// The headers of a call: those of the application, and the server that the call is to be
@@ -221,10 +228,10 @@ impl Dialer {
     pub(crate) fn metadata(
         &self,
         connection: &Connection,
-        path: &str,
+        uri_path: &str,
         forward_to: Option<&Endpoint>,
     ) -> Result<MetadataMap, TransportError> {
-        let headers = self.headers(connection.authority(), path);
+        let headers = self.headers(connection.authority(), uri_path);
         let mut headers = headers.map_err(|error| TransportError::Refused(Box::new(error)))?;
         if let Some(to) = forward_to {
             let host = to.address().parse().map_err(|_| TransportError::Address {
@@ -272,7 +279,7 @@ mod tests {
         static GATE: Mutex<()> = Mutex::new(());
         let _closed = GATE.lock();
         let mut config = Config::default();
-        config.grpc.connect_timeout = 2 * LATE_LOOKUP;
+        config.grpc.connect_timeout = 2 * SLOW_LOOKUP;
         let mut dialer = Dialer::new(&config).unwrap();
         dialer.tcp.set_lookup(|_| {
             drop(GATE.lock());

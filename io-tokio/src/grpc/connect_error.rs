@@ -60,9 +60,32 @@ enum ConnectVerdict {
     Closed,
 }
 
+/// The classification of a [`ConnectFailure`].
+struct ConnectDiagnosis {
+    verdict: ConnectVerdict,
+    /// The advice for the error message.
+    hint: Option<&'static str>,
+}
+
+impl ConnectVerdict {
+    fn with_hint(self, hint: &'static str) -> ConnectDiagnosis {
+        ConnectDiagnosis {
+            verdict: self,
+            hint: Some(hint),
+        }
+    }
+
+    fn without_hint(self) -> ConnectDiagnosis {
+        ConnectDiagnosis {
+            verdict: self,
+            hint: None,
+        }
+    }
+}
+
 impl ConnectFailure {
     pub(crate) fn into_error(self, address: &Arc<str>) -> TransportError {
-        let (verdict, hint) = self.classify();
+        let ConnectDiagnosis { verdict, hint } = self.classify();
         let mut message = match hint {
             Some(hint) => format!("{hint} ({})", self.error),
             None => self.error.to_string(),
@@ -83,19 +106,16 @@ impl ConnectFailure {
         }
     }
 
-    /// Returns the verdict, and advice for the error message.
-    fn classify(&self) -> (ConnectVerdict, Option<&'static str>) {
+    fn classify(&self) -> ConnectDiagnosis {
         if let Some(rejection) = Rejection::of(&self.error) {
-            return (
-                self.rejection_verdict(rejection),
-                Some(rejection_hint(rejection)),
-            );
+            let verdict = self.rejection_verdict(rejection);
+            return verdict.with_hint(rejection_hint(rejection));
         }
         if is_out_of_files(&self.error) {
-            return (ConnectVerdict::Temporary, Some(OUT_OF_FILES_HINT));
+            return ConnectVerdict::Temporary.with_hint(OUT_OF_FILES_HINT);
         }
         if self.error.get_ref().is_some_and(|it| it.is::<NotHttp2>()) {
-            return (ConnectVerdict::Permanent, Some(OTHER_PROTOCOL_HINT));
+            return ConnectVerdict::Permanent.with_hint(OTHER_PROTOCOL_HINT);
         }
 
         let is_closed = matches!(
@@ -104,10 +124,12 @@ impl ConnectFailure {
         );
         match self.stage {
             // The server may only be stopping, so the attempt is worth repeating.
-            ConnectStage::Tls if is_closed => (ConnectVerdict::Temporary, Some(CLOSED_IN_TLS_HINT)),
-            ConnectStage::Http2 if is_closed => (ConnectVerdict::Closed, None),
+            ConnectStage::Tls if is_closed => {
+                ConnectVerdict::Temporary.with_hint(CLOSED_IN_TLS_HINT)
+            }
+            ConnectStage::Http2 if is_closed => ConnectVerdict::Closed.without_hint(),
             // This includes an unknown host: its DNS name may appear when the server starts.
-            _ => (ConnectVerdict::Temporary, None),
+            _ => ConnectVerdict::Temporary.without_hint(),
         }
     }
 
@@ -211,7 +233,7 @@ mod tests {
                 mapped: None,
                 has_connected,
             };
-            let (verdict, _) = failure.classify();
+            let verdict = failure.classify().verdict;
             assert_eq!(verdict, expected, "{failure:?}");
         }
     }

@@ -42,14 +42,17 @@ pub(crate) async fn open(
     more: impl Stream<Item = Bytes> + Send + 'static,
     deadline: Instant,
 ) -> Result<impl Stream<Item = Result<Bytes, TransportError>>, TransportError> {
-    let connection = timeout_at(deadline, usable_connection(&channel)).await;
-    let connection = connection.map_err(|_| channel.unsent_error())??;
+    let connection = match timeout_at(deadline, usable_connection(&channel)).await {
+        Ok(connected) => connected?,
+        Err(_) => return Err(channel.unsent_error()),
+    };
     let mut headers = channel.dialer().metadata(&connection, first.path, None)?;
     for (name, value) in first.metadata {
         headers.insert(*name, MetadataValue::from_static(value));
     }
 
-    // hyper resets a stream only when both of its halves are gone.
+    // hyper resets a stream only when both of its halves are gone. So the requests end when the
+    // responses are dropped, and `cancel` with them.
     let (cancel, cancelled) = oneshot::channel::<()>();
     let requests = stream::iter([first.body]).chain(more);
     let requests = requests.take_until(cancelled);
@@ -77,14 +80,14 @@ pub(crate) async fn open(
         let address = channel.address().clone();
         let failed = move |status| status::call_failed(&address, &status);
         match call.as_mut().take_output() {
-            Some(Ok(headers)) => Ok(headers.map_err(&failed)?.into_inner().map_err(failed)),
+            Some(Ok(opened)) => Ok(opened.map_err(&failed)?.into_inner().map_err(failed)),
             Some(Err(panic)) => Err(status::broken(channel.address(), panic)),
             None => Err(TransportError::Closed { sent: true }),
         }
     };
     let mut responses = Box::pin(responses.into_stream().try_flatten());
     Ok(stream::poll_fn(move |cx| {
-        guard.with_progress(responses.poll_next_unpin(cx))
+        guard.report_progress(responses.poll_next_unpin(cx))
     }))
 }
 
@@ -111,7 +114,7 @@ struct DuplexGuard {
 
 impl DuplexGuard {
     /// Returns an empty message instead of `Pending` if one is due, and data is arriving.
-    fn with_progress<E>(
+    fn report_progress<E>(
         &mut self,
         mut polled: Poll<Option<Result<Bytes, E>>>,
     ) -> Poll<Option<Result<Bytes, E>>> {

@@ -22,7 +22,7 @@ use tikv_core::{Error, HttpRequest, HttpResponse};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
-use super::connect::Dialer;
+use super::connect::{Dialer, Http1Stream};
 use super::connection::AGENT;
 use crate::net::connector::BoxStream;
 use crate::net::status;
@@ -56,7 +56,7 @@ impl HttpClient {
         let mut sent = false;
         let attempt = async {
             let _permit = self.connections.acquire().await;
-            let (stream, authority) = self.dialer.connect_http1(url).await?;
+            let Http1Stream { stream, authority } = self.dialer.connect_http1(url).await?;
             let limit = request.max_response_bytes;
             let message = self.build_message(&authority, request);
             let message = message.map_err(|error| TransportError::Refused(Box::new(error)))?;
@@ -69,9 +69,9 @@ impl HttpClient {
         let address = url.clone();
         match ended {
             Ok(Ok(response)) => response,
-            Ok(Err(message)) => Err(TransportError::Broken {
+            Ok(Err(panic)) => Err(TransportError::Broken {
                 address,
-                message,
+                message: panic,
                 sent,
             }),
             Err(_) => Err(self.dialer.timeout_error(&address, sent)),
@@ -90,13 +90,13 @@ impl HttpClient {
         }
         let path = request.path.split('?').next().unwrap_or_default();
         let mut headers = self.dialer.headers(authority, path)?;
-        let mut own = HeaderMap::new();
+        let mut request_headers = HeaderMap::new();
         for (name, value) in &request.headers {
             let name = HeaderName::try_from(name).map_err(invalid)?;
             let value = HeaderValue::try_from(value).map_err(invalid)?;
-            own.try_append(name, value).map_err(invalid)?;
+            request_headers.try_append(name, value).map_err(invalid)?;
         }
-        headers.extend(own);
+        headers.extend(request_headers);
         headers.insert(HOST, authority.parse().map_err(invalid)?);
         let agent = headers.entry(USER_AGENT);
         agent.or_insert(HeaderValue::from_static(AGENT));

@@ -1,12 +1,12 @@
 //! The timestamp stream of one member of PD, or of one server of the timestamp microservice.
 //!
-//! [`TsoBatcher`] forms the batches and assigns the timestamps; this file
-//! gives it a lock, a clock and a task. The task exists while a caller waits or the stream is in
-//! use: it owns the stream and watches the deadlines and the time of the next batch.
+//! [`TsoBatcher`] forms the batches and assigns the timestamps; this file gives it a lock, a
+//! clock and a task. The task exists while a caller waits or the stream is in use: it owns the
+//! stream and watches the deadlines and the time of the next batch.
 
 use std::convert::Infallible;
+use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex};
-use std::task::Waker;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -67,6 +67,15 @@ struct TimestampWaiter {
     reply: Responder,
     /// The request's slot in [`TsoState::deadlines`].
     slot: u32,
+}
+
+/// The progress of one stream, which the task needs after the stream has ended.
+#[derive(Default)]
+struct StreamProgress {
+    /// The connection, once it is open.
+    connection: Option<Connection>,
+    /// Whether a response has arrived.
+    has_received: bool,
 }
 
 /// The reason that the task gives up a stream that has not failed by itself.
@@ -133,7 +142,7 @@ impl TsoStream {
     ) -> Option<TsoTicket> {
         let mut state = lock(&self.state);
         let slot = state.deadlines.next_slot();
-        let caller = if state.is_connecting {
+        let caller_waker = if state.is_connecting {
             reply.set_connecting(true)
         } else {
             None
@@ -150,15 +159,13 @@ impl TsoStream {
         state.deadlines.insert(request.deadline, ticket);
         let is_earliest = request.deadline < state.wake_at;
         state.wake_at = state.wake_at.min(request.deadline);
-        let needs_task = !std::mem::replace(&mut state.has_task, true);
-        // The first request of a batch wakes the writer for all of them. A batch that was held
-        // back need not wait for its timer, which may be a millisecond late.
-        let wakes_writer = state.batcher.next_batch_at().is_some_and(|at| {
-            state.batcher.queued() == 1 || (at > Instant::ZERO && at <= self.clock.now())
-        });
-        let writer = wakes_writer.then(|| state.writer.clone());
+        let needs_task = !state.has_task;
+        state.has_task = true;
+        let writer = self
+            .should_wake_writer(&state)
+            .then(|| state.writer.clone());
         drop(state);
-        if let Some(waker) = caller {
+        if let Some(waker) = caller_waker {
             waker.wake();
         }
         if needs_task {
@@ -172,6 +179,20 @@ impl TsoStream {
             }
         }
         Some(ticket)
+    }
+
+    /// Whether the request that has just been queued must wake the writer.
+    fn should_wake_writer(&self, state: &TsoState) -> bool {
+        let Some(due_at) = state.batcher.next_batch_at() else {
+            return false;
+        };
+        // The first request of a batch wakes the writer for all of them.
+        if state.batcher.queued() == 1 {
+            return true;
+        }
+        // A batch that was held back need not wait for its timer, which may be a millisecond late.
+        let was_held_back = due_at > Instant::ZERO;
+        was_held_back && due_at <= self.clock.now()
     }
 
     pub(crate) fn cancel(&self, ticket: TsoTicket) {
@@ -201,11 +222,15 @@ impl TsoStream {
     fn set_connecting(&self, is_connecting: bool) {
         let mut state = lock(&self.state);
         state.is_connecting = is_connecting;
-        let queued = state.batcher.completions();
-        let wakers = queued.filter_map(|waiter| waiter.reply.set_connecting(is_connecting));
-        let wakers: Vec<Waker> = wakers.collect();
+        let mut wakers = Vec::new();
+        for waiter in state.batcher.completions() {
+            let waker = waiter.reply.set_connecting(is_connecting);
+            wakers.extend(waker);
+        }
         drop(state);
-        wakers.into_iter().for_each(Waker::wake);
+        for waker in wakers {
+            waker.wake();
+        }
     }
 
     /// Fails all pending requests.
@@ -232,13 +257,12 @@ impl TsoStream {
     /// Keeps a stream as long as it is needed.
     async fn run(self: Arc<Self>) {
         loop {
-            let mut connection = None;
-            let mut has_received = false;
+            let mut progress = StreamProgress::default();
             let guard = StreamGuard::begin();
             lock(&self.state).writer = guard.writer();
             let error = tokio::select! {
                 biased;
-                ended = catch_panic(self.run_stream(&guard, &mut connection, &mut has_received)) => match ended {
+                ended = catch_panic(self.run_stream(&guard, &mut progress)) => match ended {
                     Ok(Err(error)) => error,
                     Err(panic) => status::broken(self.channel.address(), panic),
                 },
@@ -248,10 +272,11 @@ impl TsoStream {
                 },
             };
             drop(guard);
-            if let Some(connection) = connection {
+            if let Some(connection) = progress.connection {
                 self.replace_connection(&connection, &error);
             }
-            if !self.fail_requests(&error, has_received) {
+            let needs_new_stream = self.fail_requests(&error, progress.has_received);
+            if !needs_new_stream {
                 return;
             }
         }
@@ -292,17 +317,16 @@ impl TsoStream {
         has_queued
     }
 
-    /// Sends and receives until the stream ends. The error is the cause. Sets `connection` once it
-    /// is open, and `has_received` after the first response, so that both outlast this future.
+    /// Sends and receives until the stream ends. The error is the cause. The caller owns
+    /// `progress`, because this future is dropped if a batch times out.
     async fn run_stream(
         self: &Arc<Self>,
         guard: &StreamGuard,
-        connection: &mut Option<Connection>,
-        has_received: &mut bool,
+        progress: &mut StreamProgress,
     ) -> Result<Infallible, TransportError> {
         let address = self.channel.address();
         let connecting = self.channel.watch_connection(|it| self.set_connecting(it));
-        let connection = &*connection.insert(connecting.await?);
+        let connection = &*progress.connection.insert(connecting.await?);
         let path = self.template.path();
         let dialer = self.channel.dialer();
         let metadata = dialer.metadata(connection, path, self.forward_to.as_deref())?;
@@ -318,7 +342,7 @@ impl TsoStream {
         let mut responses = opened.map_err(failed)?.into_inner();
         while let Some(bytes) = responses.message().await.map_err(failed)? {
             self.receive(bytes)?;
-            *has_received = true;
+            progress.has_received = true;
             // There is room for the next batch.
             guard.writer().wake();
         }
@@ -332,13 +356,16 @@ impl TsoStream {
     /// is due before `wake_at`.
     fn next_batch(&self, writer: &Writer) -> Option<Bytes> {
         let now = self.clock.now();
-        // Checked under the lock: a stream that has just broken must not take the batch of its
-        // successor.
-        let (batch, due_at) = self.update_batcher(|batcher, done| {
+        let mut due_at: Option<Instant> = None;
+        let batch = self.update_batcher(|batcher, done| {
+            // Checked under the lock: a stream that has just broken must not take the batch of its
+            // successor.
             if writer.is_over() {
-                return (None, None);
+                return None;
             }
-            (batcher.poll_batch(now, done), batcher.next_batch_at())
+            let batch = batcher.poll_batch(now, done);
+            due_at = batcher.next_batch_at();
+            batch
         });
         if due_at.is_some_and(|at| at < lock(&self.state).wake_at) {
             self.earlier.notify_one();
@@ -360,54 +387,69 @@ impl TsoStream {
     }
 
     /// Fails the requests that pass their deadline, and wakes the writer when a batch is due.
-    /// Returns when the stream must be closed. If the stream is idle, `has_task` is cleared, so the
-    /// task must end.
+    /// Returns when the stream must be closed.
     async fn watch_deadlines(&self) -> TsoStop {
         loop {
-            let now = self.clock.now();
-            let (wake_at, writer) = {
-                let mut state = lock(&self.state);
-                if state.batcher.next_deadline().is_some_and(|at| at <= now) {
-                    let address = self.channel.address().clone();
-                    return TsoStop::TimedOut(TransportError::Deadline {
-                        address,
-                        sent: true,
-                    });
-                }
-                let idle_at = state.last_used + self.idle_timeout;
-                let has_requests = state.batcher.queued() + state.batcher.outstanding() > 0;
-                if !has_requests && idle_at <= now {
-                    state.has_task = false;
-                    return TsoStop::Idle;
-                }
-                // A batch that begins later also times out later, so that its timeout need not
-                // wake this task: checking this often is enough.
-                let check_at = match state.batcher.next_deadline() {
-                    Some(at) => at,
-                    None if has_requests => now + self.batch_timeout.min(self.idle_timeout),
-                    None => idle_at,
-                };
-                let due_at = state.batcher.next_batch_at().unwrap_or(Instant::FAR_FUTURE);
-                state.wake_at = state.deadlines.first().min(check_at);
-                if due_at > now {
-                    state.wake_at = state.wake_at.min(due_at);
-                }
-                (state.wake_at, (due_at <= now).then(|| state.writer.clone()))
+            let wake_at = match self.schedule_wake_up(self.clock.now()) {
+                ControlFlow::Continue(wake_at) => wake_at,
+                ControlFlow::Break(stop) => return stop,
             };
-            if let Some(writer) = writer {
-                writer.wake();
-            }
             self.clock.sleep_until(wake_at, &self.earlier).await;
             self.fail_expired();
         }
     }
 
+    /// Sets and returns the next wake-up of the task, and wakes the writer if a batch is due.
+    /// Breaks if the stream must be closed. If the stream is idle, `has_task` is cleared, so the
+    /// task must end.
+    fn schedule_wake_up(&self, now: Instant) -> ControlFlow<TsoStop, Instant> {
+        let mut state = lock(&self.state);
+        let batch_deadline = state.batcher.next_deadline();
+        if batch_deadline.is_some_and(|at| at <= now) {
+            let address = self.channel.address().clone();
+            let error = TransportError::Deadline {
+                address,
+                sent: true,
+            };
+            return ControlFlow::Break(TsoStop::TimedOut(error));
+        }
+        let idle_at = state.last_used + self.idle_timeout;
+        let has_requests = state.batcher.queued() + state.batcher.outstanding() > 0;
+        if !has_requests && idle_at <= now {
+            state.has_task = false;
+            return ControlFlow::Break(TsoStop::Idle);
+        }
+
+        // A batch that begins later also times out later, so that its timeout need not wake this
+        // task: checking this often is enough.
+        let check_at = match batch_deadline {
+            Some(at) => at,
+            None if has_requests => now + self.batch_timeout.min(self.idle_timeout),
+            None => idle_at,
+        };
+        let due_at = state.batcher.next_batch_at().unwrap_or(Instant::FAR_FUTURE);
+        let is_batch_due = due_at <= now;
+        let mut wake_at = state.deadlines.first().min(check_at);
+        if !is_batch_due {
+            wake_at = wake_at.min(due_at);
+        }
+        state.wake_at = wake_at;
+        let writer = is_batch_due.then(|| state.writer.clone());
+        drop(state);
+
+        if let Some(writer) = writer {
+            writer.wake();
+        }
+        ControlFlow::Continue(wake_at)
+    }
+
+    /// Fails the requests that have passed their deadline.
     fn fail_expired(&self) {
         let now = self.clock.now();
         let mut expired = Vec::new();
         {
             let mut state = lock(&self.state);
-            for ticket in state.deadlines.passed(now) {
+            for ticket in state.deadlines.scan_expired(now) {
                 let queued_before = state.batcher.queued();
                 if let Some(waiter) = state.batcher.cancel(ticket) {
                     // If the queue has not shrunk, the request was in a batch in flight.
@@ -443,8 +485,8 @@ impl TsoStream {
 
 impl TsoState {
     fn remove_deadlines(&mut self, done: &[TsoDone<TimestampWaiter>]) {
-        for done in done {
-            self.deadlines.remove(done.completion.slot);
+        for request in done {
+            self.deadlines.remove(request.completion.slot);
         }
     }
 }
@@ -456,7 +498,7 @@ impl TimestampWaiter {
 }
 
 fn deliver(done: Vec<TsoDone<TimestampWaiter>>) {
-    for done in done {
-        done.completion.complete(done.result);
+    for request in done {
+        request.completion.complete(request.result);
     }
 }

@@ -95,7 +95,7 @@ pub(crate) struct UnaryRequest {
 pub(crate) struct SendClaim(AtomicBool);
 
 impl SendClaim {
-    /// Returns whether this is the first claim.
+    /// Takes the claim. Returns `false` if it was already taken.
     pub(crate) fn take(&self) -> bool {
         !self.0.swap(true, Ordering::AcqRel)
     }
@@ -168,8 +168,16 @@ impl UnaryChannel {
     }
 
     /// Claims a request for sending. Fails if it was withdrawn, or its deadline has passed.
-    pub(crate) fn claim(&self, claim: &SendClaim, deadline: Instant) -> Result<(), TransportError> {
-        if Instant::now() >= deadline || !claim.take() {
+    pub(crate) fn claim_for_sending(
+        &self,
+        claim: &SendClaim,
+        deadline: Instant,
+    ) -> Result<(), TransportError> {
+        if Instant::now() >= deadline {
+            return Err(self.unsent_error());
+        }
+        let is_claimed = claim.take();
+        if !is_claimed {
             return Err(self.unsent_error());
         }
         Ok(())
@@ -186,10 +194,10 @@ impl UnaryChannel {
         request: UnaryRequest,
         deadline: Instant,
     ) -> Result<Bytes, TransportError> {
-        let send = async |mut grpc: Grpc<Connection>, request, path| {
+        let start_call = async |mut grpc: Grpc<Connection>, request, path| {
             grpc.unary(request, path, RawCodec::<Bytes>::new()).await
         };
-        self.send(request, deadline, send).await
+        self.send(request, deadline, start_call).await
     }
 
     /// Sends a request whose response is a stream, which must begin before the deadline.
@@ -198,41 +206,34 @@ impl UnaryChannel {
         request: UnaryRequest,
         deadline: Instant,
     ) -> Result<Streaming<Bytes>, TransportError> {
-        let send = async |mut grpc: Grpc<Connection>, request, path| {
+        let start_call = async |mut grpc: Grpc<Connection>, request, path| {
             let codec = RawCodec::<Bytes>::new();
             grpc.server_streaming(request, path, codec).await
         };
-        self.send(request, deadline, send).await
+        self.send(request, deadline, start_call).await
     }
 
-    /// Connects if needed, and runs `send` until the deadline. If the error suggests a dead
-    /// connection or a wrong server, the next request uses a new connection.
+    /// Connects if needed, and runs `start_call` until the deadline.
     async fn send<T>(
         self: &Arc<Self>,
         request: UnaryRequest,
         deadline: Instant,
-        send: impl AsyncFnOnce(
+        start_call: impl AsyncFnOnce(
             Grpc<Connection>,
             tonic::Request<Bytes>,
             PathAndQuery,
         ) -> Result<Response<T>, Status>,
     ) -> Result<T, TransportError> {
-        let timeout_error = |sent| self.dialer.timeout_error(&self.address, sent);
-        let connection = timeout_at(deadline, self.connection()).await;
-        let connection = connection.map_err(|_| timeout_error(false))??;
+        let connection = match timeout_at(deadline, self.connection()).await {
+            Ok(connected) => connected?,
+            Err(_) => return Err(self.unsent_error()),
+        };
         // From here on the request may leave the process at any moment.
         let sent_at = Instant::now();
         let to_store = request.to_store;
         let call = async {
-            let mut grpc = if to_store {
-                self.dialer.store_client(&connection)
-            } else {
-                connection.client()
-            };
+            let grpc = self.client_for(&connection, &request);
             let limit = request.read_limit;
-            if let Some(limit) = limit {
-                grpc = grpc.max_decoding_message_size(limit);
-            }
             let forward_to = request.forward_to.as_deref();
             let mut metadata = self
                 .dialer
@@ -241,8 +242,8 @@ impl UnaryChannel {
                 metadata.insert(*name, MetadataValue::from_static(value));
             }
             let path = PathAndQuery::from_static(request.path);
-            let request = tonic::Request::from_parts(metadata, Default::default(), request.body);
-            let response = send(grpc, request, path).await;
+            let message = tonic::Request::from_parts(metadata, Default::default(), request.body);
+            let response = start_call(grpc, message, path).await;
             response.map_err(|status| {
                 let exceeded = limit.and_then(|limit| read_limit::exceeded(limit, &status));
                 exceeded.unwrap_or_else(|| status::call_failed(&self.address, &status))
@@ -252,17 +253,42 @@ impl UnaryChannel {
             Ok(Ok(Ok(response))) => return Ok(response.into_inner()),
             Ok(Ok(Err(error))) => error,
             Ok(Err(panic)) => status::broken(&self.address, panic),
-            Err(_) => timeout_error(true),
+            Err(_) => self.dialer.timeout_error(&self.address, true),
         };
+        self.on_call_failed(&connection, &error, to_store, sent_at);
+        Err(error)
+    }
+
+    /// A client with the compression and the read limit that apply to a request.
+    fn client_for(&self, connection: &Connection, request: &UnaryRequest) -> Grpc<Connection> {
+        let grpc = if request.to_store {
+            self.dialer.store_client(connection)
+        } else {
+            connection.client()
+        };
+        match request.read_limit {
+            Some(limit) => grpc.max_decoding_message_size(limit),
+            None => grpc,
+        }
+    }
+
+    /// Makes the next request use a new connection, if the error suggests a dead connection or a
+    /// wrong server.
+    fn on_call_failed(
+        &self,
+        connection: &Connection,
+        error: &TransportError,
+        to_store: bool,
+        sent_at: Instant,
+    ) {
         match error {
-            TransportError::Broken { .. } => self.discard(&connection),
+            TransportError::Broken { .. } => self.discard(connection),
             // A store reports its errors in the response, so this may be a proxy or another server.
             // PD does use statuses, and the core judges those.
             TransportError::Status { .. } if to_store => self.reconnect(),
-            TransportError::Deadline { .. } => self.on_timeout(&connection, sent_at.elapsed()),
+            TransportError::Deadline { .. } => self.on_timeout(connection, sent_at.elapsed()),
             _ => {}
         }
-        Err(error)
     }
 
     /// Returns the connection, and opens one if there is none.
@@ -299,7 +325,7 @@ impl UnaryChannel {
     /// success, the task stays to close the connection when it is idle, unless another task does.
     fn connect(self: &Arc<Self>, failed_at: Option<Instant>) -> Connecting {
         let this = self.clone();
-        let (ended, result) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         self.tasks.spawn(async move {
             if let Some(failed_at) = failed_at {
                 tokio::time::sleep_until(failed_at + CONNECT_BACKOFF).await;
@@ -309,10 +335,12 @@ impl UnaryChannel {
                 .connect_with_window(&this.address, this.window_bytes, &this.tasks)
                 .await;
             this.on_connected(&connected);
-            let starts_idle_watch =
-                connected.is_ok() && !std::mem::replace(&mut lock(&this.state).is_watched, true);
+            let starts_idle_watch = match &connected {
+                Ok(_) => this.claim_idle_watch(),
+                Err(_) => false,
+            };
             // The caller may have given up.
-            let _ = ended.send(connected);
+            let _ = sender.send(connected);
             if starts_idle_watch {
                 let channel = Arc::downgrade(&this);
                 drop(this);
@@ -321,15 +349,22 @@ impl UnaryChannel {
         });
         async move {
             let closed = TransportError::Closed { sent: false };
-            result.await.unwrap_or(Err(closed))
+            receiver.await.unwrap_or(Err(closed))
         }
         .boxed()
+    }
+
+    /// Makes the current task the one that closes the connection when it is idle. Returns `false`
+    /// if another task already does that.
+    fn claim_idle_watch(&self) -> bool {
+        let was_watched = std::mem::replace(&mut lock(&self.state).is_watched, true);
+        !was_watched
     }
 
     /// Closes the connection once it has not been used for `idle_timeout`, and has no open call.
     async fn close_when_idle(channel: Weak<Self>) {
         while let Some(this) = channel.upgrade() {
-            let idle_at = {
+            let check_at = {
                 let mut state = lock(&this.state);
                 let idle_timeout = this.dialer.config().idle_timeout;
                 let idle_at = state.used_at.map(|used_at| used_at + idle_timeout);
@@ -345,7 +380,7 @@ impl UnaryChannel {
                 }
             };
             drop(this);
-            tokio::time::sleep_until(idle_at).await;
+            tokio::time::sleep_until(check_at).await;
         }
     }
 

@@ -20,21 +20,36 @@ const REQUESTS_PER_CONNECTION: usize = 8;
 /// After a message of this size, each concurrent request gets a connection, as with batching.
 const LARGE_BYTES: usize = 64 << 10;
 
-/// The shortest wait after which a cancelled request may have met a timeout of the application.
-const CANCELLED_LATE: Duration = Duration::from_millis(50);
+/// The time in flight from which a cancelled request counts as having no response: the application
+/// may have cancelled it because of a timeout of its own.
+const CANCEL_AS_TIMEOUT_AFTER: Duration = Duration::from_millis(50);
 
 /// The connections to one address. There is at least one.
 #[derive(Debug)]
 pub(crate) struct UnaryPool {
-    /// Each connection, and its free slots for requests in flight.
-    channels: Box<[(Arc<UnaryChannel>, Semaphore)]>,
-    /// The number of slots of each connection.
-    slots: usize,
+    channels: Box<[LimitedChannel]>,
+    /// The limit of requests in flight on each connection.
+    slots_per_channel: usize,
     has_large_messages: AtomicBool,
     /// A counter that rotates the choice among equally loaded connections.
     turn: AtomicUsize,
     /// The index of the connection that is tried first.
     preferred: AtomicUsize,
+}
+
+/// One connection of a pool.
+#[derive(Debug)]
+struct LimitedChannel {
+    channel: Arc<UnaryChannel>,
+    /// The free slots for requests in flight.
+    free_slots: Semaphore,
+}
+
+/// The encoded response to a unary call.
+pub(crate) struct UnaryResponse {
+    pub(crate) body: Bytes,
+    /// The time for which the request has waited in a pool, for a slot and a connection.
+    pub(crate) queued: Duration,
 }
 
 /// A request in flight. If it ends without a response, its connection is tried last from then on:
@@ -58,23 +73,26 @@ impl Drop for AwaitedResponse<'_> {
 impl UnaryPool {
     pub(crate) fn new(address: &Arc<str>, dialer: &Arc<Dialer>, tasks: &Tasks) -> Self {
         let config = dialer.config();
-        let slots = config.max_in_flight.unwrap_or(usize::MAX);
-        let slots = slots.min(Semaphore::MAX_PERMITS);
-        let channel = |_| {
-            let channel = UnaryChannel::new(address.clone(), dialer.clone(), tasks.clone());
-            (Arc::new(channel), Semaphore::new(slots))
+        let max_in_flight = config.max_in_flight.unwrap_or(usize::MAX);
+        let slots_per_channel = max_in_flight.min(Semaphore::MAX_PERMITS);
+        let new_channel = |_| LimitedChannel {
+            channel: Arc::new(UnaryChannel::new(
+                address.clone(),
+                dialer.clone(),
+                tasks.clone(),
+            )),
+            free_slots: Semaphore::new(slots_per_channel),
         };
         UnaryPool {
-            channels: (0..config.connections).map(channel).collect(),
-            slots,
+            channels: (0..config.connections).map(new_channel).collect(),
+            slots_per_channel,
             has_large_messages: AtomicBool::new(false),
             turn: AtomicUsize::new(0),
             preferred: AtomicUsize::new(0),
         }
     }
 
-    /// Waits for a slot and a connection, and sends the request unless it was withdrawn. Returns
-    /// the encoded response, and the time of that wait.
+    /// Waits for a slot and a connection, and sends the request unless it was withdrawn.
     pub(crate) async fn call(
         &self,
         request: UnaryRequest,
@@ -82,36 +100,40 @@ impl UnaryPool {
         deadline: Instant,
         claim: &SendClaim,
         set_connecting: &impl Fn(bool),
-    ) -> Result<(Bytes, Duration), TransportError> {
+    ) -> Result<UnaryResponse, TransportError> {
         self.note_size(&request.body);
         let began = Instant::now();
         let index = self.choose_connection();
-        let (channel, slots) = &self.channels[index];
+        let LimitedChannel {
+            channel,
+            free_slots,
+        } = &self.channels[index];
 
+        // Held until the call ends. Requests with a high priority need no slot.
         let mut _slot = None;
         if priority < PRIORITY_HIGH {
             // Wait for the connection before waiting for a slot, so that requests without a slot
             // can also be withdrawn from an address that does not respond.
-            if slots.available_permits() == 0 {
+            if free_slots.available_permits() == 0 {
                 channel.wait_until_open(deadline, set_connecting).await?;
             }
-            let acquired = timeout_at(deadline, slots.acquire()).await;
+            let acquired = timeout_at(deadline, free_slots.acquire()).await;
             _slot = acquired.map_err(|_| channel.unsent_error())?.ok();
         }
         channel.wait_until_open(deadline, set_connecting).await?;
         // A slot often becomes free at the deadline, when the request before it times out.
-        channel.claim(claim, deadline)?;
+        channel.claim_for_sending(claim, deadline)?;
 
         let queued = began.elapsed();
         let mut awaited = AwaitedResponse {
             pool: self,
             index,
-            due: Some(deadline.min(began + queued + CANCELLED_LATE)),
+            due: Some(deadline.min(began + queued + CANCEL_AS_TIMEOUT_AFTER)),
         };
-        let response = channel.call(request, deadline).await?;
+        let body = channel.call(request, deadline).await?;
         awaited.due.take();
-        self.note_size(&response);
-        Ok((response, queued))
+        self.note_size(&body);
+        Ok(UnaryResponse { body, queued })
     }
 
     fn note_size(&self, message: &Bytes) {
@@ -120,20 +142,23 @@ impl UnaryPool {
         }
     }
 
-    /// The index of the first connection with few requests, so that the others open only under load.
+    /// Returns the index of the first connection with few requests, so that the others open only
+    /// under load. If all are busy, chooses the one with the fewest requests.
     fn choose_connection(&self) -> usize {
-        let share = if self.has_large_messages.load(Ordering::Relaxed) {
+        let busy_from = if self.has_large_messages.load(Ordering::Relaxed) {
             1
         } else {
-            REQUESTS_PER_CONNECTION.min(self.slots)
+            REQUESTS_PER_CONNECTION.min(self.slots_per_channel)
         };
         let mut indexes = self.indexes_from(self.preferred.load(Ordering::Relaxed));
-        let first = indexes.find(|index| self.in_flight(*index) < share);
-        first.unwrap_or_else(|| self.least_loaded())
+        match indexes.find(|index| self.in_flight(*index) < busy_from) {
+            Some(index) => index,
+            None => self.choose_least_loaded(),
+        }
     }
 
-    /// The index of the connection with the fewest requests. Equal ones take turns.
-    fn least_loaded(&self) -> usize {
+    /// Returns the index of the connection with the fewest requests. Equal ones take turns.
+    fn choose_least_loaded(&self) -> usize {
         let first = self.turn.fetch_add(1, Ordering::Relaxed) % self.channels.len();
         let least = self
             .indexes_from(first)
@@ -146,13 +171,12 @@ impl UnaryPool {
     }
 
     fn in_flight(&self, index: usize) -> usize {
-        let (_, free) = &self.channels[index];
-        self.slots - free.available_permits()
+        self.slots_per_channel - self.channels[index].free_slots.available_permits()
     }
 
     /// Makes the next requests open new connections.
     pub(crate) fn reconnect(&self) {
-        for (channel, _) in &self.channels {
+        for LimitedChannel { channel, .. } in &self.channels {
             channel.reconnect();
         }
     }

@@ -27,9 +27,11 @@ impl Address {
         let authority: Authority = rest.parse().map_err(|_| invalid())?;
         let host = authority.host();
         let port = authority.port_u16();
+        // A host of digits is a port without its host. An empty host also matches.
+        let lacks_host = host.bytes().all(|byte| byte.is_ascii_digit());
         // `Authority` accepts any text as a port.
-        let is_port_or_empty = host.bytes().all(|byte| byte.is_ascii_digit());
-        if is_port_or_empty || host.contains('*') || (port.is_none() && host != rest) {
+        let has_invalid_port = port.is_none() && host != rest;
+        if lacks_host || host.contains('*') || has_invalid_port {
             return Err(invalid());
         }
 
@@ -79,7 +81,8 @@ impl AddressMap {
         for (from, to) in entries {
             let from = Address::parse(from)?;
             let to = Address::parse(to)?;
-            if let Some(other) = map.insert(from.clone(), to.clone())
+            let previous = map.insert(from.clone(), to.clone());
+            if let Some(other) = previous
                 && other != to
             {
                 return Err(format!("{from} is mapped to both {other} and {to}"));

@@ -23,13 +23,14 @@ const SLOW: Duration = Duration::from_secs(1);
 /// The time for which the result of a slow lookup is kept.
 const KEPT_FOR: Duration = Duration::from_secs(600);
 
-type LookUp = fn(&str) -> io::Result<Vec<SocketAddr>>;
+/// The blocking function that resolves a name.
+type ResolveFn = fn(&str) -> io::Result<Vec<SocketAddr>>;
 type Addresses = Result<Vec<SocketAddr>, String>;
 
 /// The lookups of one driver.
 #[derive(Debug)]
 pub(super) struct NameLookups {
-    look_up: LookUp,
+    look_up: ResolveFn,
     /// The time from which a lookup is slow.
     slow: Duration,
     names: Mutex<KnownNames>,
@@ -38,8 +39,21 @@ pub(super) struct NameLookups {
 #[derive(Debug, Default)]
 struct KnownNames {
     pending: BTreeMap<String, Arc<NameLookup>>,
-    /// The addresses of the names whose last lookup was slow, and the time of its end.
-    kept: BTreeMap<String, (Vec<SocketAddr>, Instant)>,
+    /// The addresses of the names whose last lookup was slow.
+    kept: BTreeMap<String, KeptAddresses>,
+}
+
+/// The result of a slow lookup.
+#[derive(Clone, Debug)]
+struct KeptAddresses {
+    addresses: Vec<SocketAddr>,
+    ended_at: Instant,
+}
+
+impl KeptAddresses {
+    fn is_fresh(&self) -> bool {
+        self.ended_at.elapsed() < KEPT_FOR
+    }
 }
 
 /// A lookup that is running.
@@ -51,7 +65,7 @@ pub(super) struct NameLookup {
 }
 
 impl NameLookups {
-    pub(super) fn new(look_up: LookUp, connect_timeout: Duration) -> Arc<Self> {
+    pub(super) fn new(look_up: ResolveFn, connect_timeout: Duration) -> Arc<Self> {
         Arc::new(NameLookups {
             look_up,
             slow: SLOW.min(connect_timeout / 5),
@@ -68,23 +82,28 @@ impl NameLookups {
     ) -> io::Result<Vec<SocketAddr>> {
         let lookup = self.join_or_start(name)?;
         let result = lookup.result.clone();
-        let ended = match self.kept_addresses(name) {
-            // The name server may be fast again, and know a newer address.
+        let received = match self.kept_addresses(name) {
+            // Wait briefly: the name server may be fast again, and have a newer address.
             Some(kept) => {
                 let wait = (self.slow / 10).saturating_sub(lookup.began.elapsed());
-                timeout(wait, result).await.unwrap_or(Ok(Ok(kept)))
+                match timeout(wait, result).await {
+                    Ok(received) => received,
+                    Err(_) => return Ok(kept),
+                }
             }
             None => {
                 on_wait(lookup);
                 result.await
             }
         };
-        ended.map_err(io::Error::other)?.map_err(io::Error::other)
+        // The channel fails only if the thread of the lookup has panicked.
+        let addresses = received.map_err(io::Error::other)?;
+        addresses.map_err(io::Error::other)
     }
 
     fn kept_addresses(&self, name: &str) -> Option<Vec<SocketAddr>> {
-        let (addresses, ended_at) = lock(&self.names).kept.get(name).cloned()?;
-        (ended_at.elapsed() < KEPT_FOR).then_some(addresses)
+        let kept = lock(&self.names).kept.get(name).cloned()?;
+        kept.is_fresh().then_some(kept.addresses)
     }
 
     /// Starts the lookup of a name unless it is running.
@@ -125,8 +144,12 @@ impl NameLookups {
         if let Ok(addresses) = found
             && took >= self.slow
         {
-            names.kept.retain(|_, (_, at)| at.elapsed() < KEPT_FOR);
-            names.kept.insert(name, (addresses.clone(), Instant::now()));
+            names.kept.retain(|_, kept| kept.is_fresh());
+            let kept = KeptAddresses {
+                addresses: addresses.clone(),
+                ended_at: Instant::now(),
+            };
+            names.kept.insert(name, kept);
         }
     }
 }

@@ -42,7 +42,7 @@ impl NetworkPath {
     }
 
     /// The text of an error for the awaited lookup, if it has been running for `threshold`.
-    pub(crate) fn late_lookup(&self, threshold: Duration) -> Option<String> {
+    pub(crate) fn slow_lookup_message(&self, threshold: Duration) -> Option<String> {
         let lookup = lock(&self.lookup).upgrade()?;
         let name = &lookup.name;
         let time = lookup.began.elapsed();

@@ -9,10 +9,16 @@ use tikv_core::driver::Instant;
 /// Deadlines, each with a value that identifies its request.
 #[derive(Debug)]
 pub(crate) struct Deadlines<K> {
-    slots: Vec<Option<(Instant, K)>>,
+    slots: Vec<Option<KeyedDeadline<K>>>,
     free: Vec<u32>,
     /// No deadline is earlier.
     first: Instant,
+}
+
+#[derive(Debug)]
+struct KeyedDeadline<K> {
+    deadline: Instant,
+    key: K,
 }
 
 impl<K: Copy> Deadlines<K> {
@@ -31,16 +37,20 @@ impl<K: Copy> Deadlines<K> {
 
     pub(crate) fn insert(&mut self, deadline: Instant, key: K) {
         self.first = self.first.min(deadline);
+        let entry = Some(KeyedDeadline { deadline, key });
         match self.free.pop() {
-            Some(slot) => self.slots[slot as usize] = Some((deadline, key)),
-            None => self.slots.push(Some((deadline, key))),
+            Some(slot) => self.slots[slot as usize] = entry,
+            None => self.slots.push(entry),
         }
     }
 
+    /// Frees a slot. Does nothing if it is already free.
     pub(crate) fn remove(&mut self, slot: u32) {
-        if let Some(entry) = self.slots.get_mut(slot as usize)
-            && entry.take().is_some()
-        {
+        let Some(entry) = self.slots.get_mut(slot as usize) else {
+            return;
+        };
+        if entry.is_some() {
+            *entry = None;
             self.free.push(slot);
         }
     }
@@ -50,22 +60,22 @@ impl<K: Copy> Deadlines<K> {
         self.first
     }
 
-    /// The values whose deadlines have passed. They stay in their slots until they are removed. A
-    /// scan also moves [`first`](Self::first) to the earliest deadline that has not passed.
-    pub(crate) fn passed(&mut self, now: Instant) -> Vec<K> {
+    /// Returns the values whose deadlines have passed, and moves [`first`](Self::first) to the
+    /// earliest deadline that has not. The values stay in their slots until they are removed.
+    pub(crate) fn scan_expired(&mut self, now: Instant) -> Vec<K> {
         if self.first > now {
             return Vec::new();
         }
-        let mut passed = Vec::new();
+        let mut expired = Vec::new();
         self.first = Instant::FAR_FUTURE;
-        for (deadline, key) in self.slots.iter().flatten() {
+        for KeyedDeadline { deadline, key } in self.slots.iter().flatten() {
             if *deadline <= now {
-                passed.push(*key);
+                expired.push(*key);
             } else {
                 self.first = self.first.min(*deadline);
             }
         }
-        passed
+        expired
     }
 }
 
@@ -86,15 +96,15 @@ mod tests {
             deadlines.insert(at(millis), millis);
         }
         assert_eq!(deadlines.first(), at(10));
-        assert!(deadlines.passed(at(9)).is_empty());
-        assert_eq!(deadlines.passed(at(20)), [10, 20]);
+        assert!(deadlines.scan_expired(at(9)).is_empty());
+        assert_eq!(deadlines.scan_expired(at(20)), [10, 20]);
         assert_eq!(deadlines.first(), at(30));
 
         for slot in slots {
             deadlines.remove(slot);
             deadlines.remove(slot);
         }
-        assert!(deadlines.passed(at(30)).is_empty());
+        assert!(deadlines.scan_expired(at(30)).is_empty());
         assert_eq!(deadlines.first(), Instant::FAR_FUTURE);
         assert_eq!(deadlines.free.len(), 3);
     }

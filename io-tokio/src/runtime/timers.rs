@@ -20,11 +20,32 @@ pub(crate) struct Timers {
 
 #[derive(Debug)]
 struct TimersState {
-    sleeps: BTreeMap<(Instant, u64), Responder>,
-    started: u64,
+    sleeps: BTreeMap<SleepKey, Responder>,
+    /// The number of the sleep that was started last.
+    last_number: u64,
     /// The next wake-up of the task.
     wake_at: Instant,
     closed: bool,
+}
+
+/// Orders sleeps by their end, and those with the same end by their start.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct SleepKey {
+    until: Instant,
+    number: u64,
+}
+
+impl TimersState {
+    /// Removes the sleeps that have ended, and sets `wake_at` to the end of the next one.
+    fn take_due(&mut self, now: Instant) -> BTreeMap<SleepKey, Responder> {
+        let pending = self.sleeps.split_off(&SleepKey {
+            until: now,
+            number: u64::MAX,
+        });
+        let next = pending.keys().next();
+        self.wake_at = next.map_or(Instant::FAR_FUTURE, |key| key.until);
+        std::mem::replace(&mut self.sleeps, pending)
+    }
 }
 
 impl Timers {
@@ -33,7 +54,7 @@ impl Timers {
             clock,
             state: Mutex::new(TimersState {
                 sleeps: BTreeMap::new(),
-                started: 0,
+                last_number: 0,
                 wake_at: Instant::FAR_FUTURE,
                 closed: false,
             }),
@@ -50,9 +71,9 @@ impl Timers {
             reply.complete(Reply::Woke);
             return 0;
         }
-        state.started += 1;
-        let number = state.started;
-        state.sleeps.insert((until, number), reply);
+        state.last_number += 1;
+        let number = state.last_number;
+        state.sleeps.insert(SleepKey { until, number }, reply);
         let is_first = until < state.wake_at;
         state.wake_at = state.wake_at.min(until);
         drop(state);
@@ -63,7 +84,7 @@ impl Timers {
     }
 
     pub(crate) fn cancel(&self, until: Instant, number: u64) {
-        let cancelled = lock(&self.state).sleeps.remove(&(until, number));
+        let cancelled = lock(&self.state).sleeps.remove(&SleepKey { until, number });
         // The responder is dropped outside of the lock, because that may wake a task.
         drop(cancelled);
     }
@@ -92,20 +113,21 @@ impl Timers {
     /// Ends each sleep on time, for as long as it is polled.
     pub(crate) async fn run(&self) {
         loop {
-            let now = self.clock.now();
-            let (due, wake_at) = {
-                let mut state = lock(&self.state);
-                let later = state.sleeps.split_off(&(now, u64::MAX));
-                let due = std::mem::replace(&mut state.sleeps, later);
-                let next = state.sleeps.keys().next().map(|(until, _)| *until);
-                state.wake_at = next.unwrap_or(Instant::FAR_FUTURE);
-                (due, state.wake_at)
-            };
-            for reply in due.into_values() {
-                reply.complete(Reply::Woke);
-            }
+            let wake_at = self.complete_due(self.clock.now());
             self.clock.sleep_until(wake_at, &self.earlier).await;
         }
+    }
+
+    /// Replies to the sleeps that have ended, outside of the lock. Returns the next wake-up.
+    fn complete_due(&self, now: Instant) -> Instant {
+        let mut state = lock(&self.state);
+        let due = state.take_due(now);
+        let wake_at = state.wake_at;
+        drop(state);
+        for reply in due.into_values() {
+            reply.complete(Reply::Woke);
+        }
+        wake_at
     }
 }
 

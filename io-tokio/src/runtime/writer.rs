@@ -65,6 +65,7 @@ impl StreamGuard {
                 return Poll::Ready(None);
             }
             let was_woken = writer.woken.swap(false, Ordering::AcqRel);
+            // Never yield twice in a row, or frequent wake-ups would keep the stream from sending.
             yielded = was_woken && !yielded;
             if yielded {
                 cx.waker().wake_by_ref();

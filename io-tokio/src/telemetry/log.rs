@@ -20,15 +20,16 @@ pub(crate) struct Throttle {
 impl Throttle {
     /// Records an event. Returns whether its kind is throttled and has already occurred in this
     /// second.
-    pub(crate) fn is_repeated(&self, event: &Event, now: impl FnOnce() -> Instant) -> bool {
-        let next_second = match event {
+    pub(crate) fn record(&self, event: &Event, now: impl FnOnce() -> Instant) -> bool {
+        let next_warning = match event {
             Event::LocksLeft { .. } => &self.locks_left,
             Event::FeedBlocked { .. } => &self.feed_blocked,
             Event::FeedBehind { .. } => &self.feed_behind,
             _ => return false,
         };
         let second = now().as_nanos() / 1_000_000_000;
-        next_second.fetch_max(second + 1, Ordering::Relaxed) > second
+        let throttled_until = next_warning.fetch_max(second + 1, Ordering::Relaxed);
+        second < throttled_until
     }
 }
 
@@ -69,7 +70,8 @@ impl tikv_core::driver::Span for CallSpan {
     }
 }
 
-/// Passes an event to the application's subscriber.
+/// Passes an event to the application's subscriber. If `is_repeated`, a warning that the
+/// [`Throttle`] limits is logged at the level debug.
 #[cfg(feature = "tracing")]
 pub(crate) fn write(event: &Event, is_repeated: bool) {
     use tikv_core::error::Escaped;
@@ -258,8 +260,7 @@ mod tests {
             cause: Error::Closed,
         };
         let throttle = Throttle::default();
-        let at =
-            |millis| throttle.is_repeated(&event, || Instant::ZERO + Duration::from_millis(millis));
+        let at = |millis| throttle.record(&event, || Instant::ZERO + Duration::from_millis(millis));
         assert_eq!(
             [0, 999, 1_000, 1_001, 5_000].map(at),
             [false, true, false, true, false]

@@ -42,7 +42,7 @@ fn enabled() -> TraceCategories {
 
 /// Passes an event to the application's subscriber.
 pub(super) fn write(event: &TraceEvent) {
-    let kind = |is_commit| if is_commit { "commit" } else { "prewrite" };
+    let phase_name = |is_commit| if is_commit { "commit" } else { "prewrite" };
     match event {
         TraceEvent::BatchSent {
             start_ts,
@@ -52,7 +52,7 @@ pub(super) fn write(event: &TraceEvent) {
             keys,
             ..
         } => {
-            let kind = kind(commit_ts.is_some());
+            let kind = phase_name(commit_ts.is_some());
             let commit_ts = commit_ts.map(display);
             trace!(target: COMMIT, %start_ts, commit_ts, region, is_primary, keys, "{kind}.batch.start");
         }
@@ -63,7 +63,7 @@ pub(super) fn write(event: &TraceEvent) {
             is_success,
             ..
         } => {
-            let kind = kind(commit_ts.is_some());
+            let kind = phase_name(commit_ts.is_some());
             trace!(target: COMMIT, %start_ts, region, success = is_success, "{kind}.batch.result");
         }
         TraceEvent::ResolveBegan {

@@ -70,7 +70,7 @@ impl Pool {
 
     /// Sets the gauges of the connections, given the addresses of the known stores.
     #[cfg(feature = "metrics")]
-    pub(crate) fn record_connections(&self, known: &BTreeSet<Arc<str>>) {
+    pub(crate) fn record_connections(&self, store_addresses: &BTreeSet<Arc<str>>) {
         let state = crate::runtime::sync::lock(&self.state);
         let readings: Vec<_> = state.mux.connections().collect();
         let is_closed = state.closed;
@@ -79,6 +79,6 @@ impl Pool {
         if is_closed {
             return self.meter.record_connections(&readings, true);
         }
-        self.meter.refresh(&readings, known);
+        self.meter.refresh(&readings, store_addresses);
     }
 }

@@ -106,6 +106,13 @@ struct FollowUps {
     callers_to_wake: Vec<Waker>,
 }
 
+/// A frame that a writer has taken, and its metric event, to be recorded once the lock is released.
+struct TakenFrame {
+    frame: RequestFrame,
+    taken_at: Instant,
+    event: PoolEvent<'static>,
+}
+
 /// Requests that have ended, to be completed once the lock is released.
 pub(crate) type Ended = Vec<Done<ResponseWaiter>>;
 
@@ -122,13 +129,13 @@ impl Pool {
     ) -> Arc<Self> {
         let config = dialer.config();
         let address = to.address().clone();
-        let connections = match forward_to {
+        let connection_count = match forward_to {
             // Forwarding is rare, and has a pool for each pair of stores.
             Some(_) => 1,
             None => config.connections,
         };
-        let mux = MuxConfig {
-            connections,
+        let mux_config = MuxConfig {
+            connections: connection_count,
             frame_entries_max: config.max_batch_size,
             in_flight_max: config.max_in_flight.unwrap_or(usize::MAX),
             abandoned_ttl: match config.max_in_flight {
@@ -141,10 +148,10 @@ impl Pool {
         Arc::new(Pool {
             id,
             #[cfg(feature = "metrics")]
-            meter: PoolMeter::new(series, to, forward_to.as_deref(), connections),
+            meter: PoolMeter::new(series, to, forward_to.as_deref(), connection_count),
             state: Mutex::new(PoolState {
-                writers: (0..mux.connections).map(|_| Arc::default()).collect(),
-                mux: Mux::new(address.clone(), mux),
+                writers: (0..connection_count).map(|_| Arc::default()).collect(),
+                mux: Mux::new(address.clone(), mux_config),
                 deadlines: Deadlines::new(),
                 wake_at: Instant::FAR_FUTURE,
                 connections: None,
@@ -239,9 +246,9 @@ impl Pool {
         cancelled.is_some()
     }
 
-    /// The next frame for the writer of a connection.
+    /// Takes the next frame for the writer of a connection.
     pub(crate) fn poll_frame(self: &Arc<Self>, link: Link) -> Option<RequestFrame> {
-        let (frame, now, event) = self.update_mux(&mut Vec::new(), |mux, now, ended| {
+        let taken = self.update_mux(&mut Vec::new(), |mux, now, ended| {
             let pending = mux.queued();
             let sent_before = mux.stats().sent;
             let frame = mux.poll_frame(now, link, ended)?;
@@ -250,22 +257,28 @@ impl Pool {
                 requests: mux.stats().sent - sent_before,
                 pending,
             };
-            Some((frame, now, event))
+            Some(TakenFrame {
+                frame,
+                taken_at: now,
+                event,
+            })
         })?;
-        self.note(now, event);
-        Some(frame)
+        self.note(taken.taken_at, taken.event);
+        Some(taken.frame)
     }
 
     /// Delivers the responses of a frame. `ended` is a reusable buffer.
     pub(crate) fn receive(self: &Arc<Self>, link: Link, frame: &mut SplitFrame, ended: &mut Ended) {
         let conn = link.connection();
-        let mut cancelled = Vec::new();
+        // The send times of the cancelled requests whose responses are in the frame.
+        let mut cancelled_sent_at = Vec::new();
         let event = self.update_mux(ended, |mux, at, ended| {
             let mut before = *mux.stats();
             let tikv_send_time_ns = frame.tikv_send_time_ns;
             if IS_MEASURED {
-                cancelled.extend(mux.cancelled_in(frame));
-                // The responses to probes have the id 0, and are not outdated.
+                cancelled_sent_at.extend(mux.cancelled_in(frame));
+                // The response to a probe has the id 0, so the multiplexer counts it as outdated.
+                // The metric is `after - before`: raising the baseline keeps probes out of it.
                 let probes = frame.items.iter().filter(|item| item.id == 0);
                 before.outdated += probes.count() as u64;
             }
@@ -281,7 +294,7 @@ impl Pool {
 
         let now = self.metrics_now();
         self.note(now, event);
-        for sent_at in cancelled {
+        for sent_at in cancelled_sent_at {
             self.note(now, PoolEvent::LateResponse { conn, sent_at });
         }
     }
@@ -297,6 +310,7 @@ impl Pool {
             state.writers[link.connection()] = writer;
         }
         if is_wanted && !was_connected {
+            // Clearing the flag returns no waker.
             for waiter in state.mux.completions() {
                 waiter.reply.set_connecting(false);
             }
@@ -314,7 +328,7 @@ impl Pool {
     pub(crate) fn reconnect(self: &Arc<Self>) {
         let now = self.clock.now();
         let mut ended = Vec::new();
-        let old = {
+        let old_connections = {
             let mut state = lock(&self.state);
             if state.connections.is_none() || now < state.reconnect_from {
                 return;
@@ -326,8 +340,8 @@ impl Pool {
             state.connections.replace(self.tasks.child())
         };
 
-        if let Some(old) = old {
-            old.stop();
+        if let Some(old_connections) = old_connections {
+            old_connections.stop();
         }
         self.dialer.path(&self.address).skip_address();
         // The empty change completes the failed requests, and reconnects for the queued ones.
@@ -384,7 +398,8 @@ impl Pool {
                         state.mux.on_idle_closed();
                     }
                     drop(state);
-                    return self.note(self.metrics_now(), PoolEvent::Recycled(now));
+                    self.note(self.metrics_now(), PoolEvent::Recycled(now));
+                    return;
                 }
                 // While requests are in flight one check per `idle_timeout` is enough.
                 let check_at = idle_at.unwrap_or(now + self.idle_timeout);
@@ -403,7 +418,7 @@ impl Pool {
         let follow_ups = {
             let mut state = lock(&self.state);
             state.mux.tick(now);
-            for ticket in state.deadlines.passed(now) {
+            for ticket in state.deadlines.scan_expired(now) {
                 let sent_at = state.mux.sent_at(ticket);
                 if let Some(cancelled) = state.mux.cancel(now, ticket) {
                     state.deadlines.remove(cancelled.completion.slot);
@@ -515,9 +530,10 @@ impl PoolState {
         }
         // These requests were queued behind a connection that has broken since.
         if !follow_ups.links_to_connect.is_empty() && !self.is_connected() {
-            let queued = self.mux.completions();
-            let wakers = queued.filter_map(|waiter| waiter.reply.set_connecting(true));
-            follow_ups.callers_to_wake.extend(wakers);
+            for waiter in self.mux.completions() {
+                let waker = waiter.reply.set_connecting(true);
+                follow_ups.callers_to_wake.extend(waker);
+            }
         }
         while let Some(link) = self.mux.poll_wake() {
             let writer = &self.writers[link.connection()];

@@ -70,8 +70,12 @@ async fn run_stream(
         let pool = pool.clone();
         let probe = probe.clone();
         move || {
+            let frame = match probe.take() {
+                Some(probe_frame) => probe_frame,
+                None => pool.poll_frame(link)?,
+            };
             Some(Frame {
-                frame: probe.take().or_else(|| pool.poll_frame(link))?,
+                frame,
                 sent_unix_ns: unix_ns(),
             })
         }
@@ -113,7 +117,13 @@ async fn receive(
     // The response headers arrive with the server's first frame. Requests do not wait
     // for them: the connection pulls them out of `request` meanwhile.
     let opened = Messages::open(connection.clone(), PATH, request, compression).await;
-    let mut responses = opened.inspect_err(|_| connection.path().skip_address())?;
+    let mut responses = match opened {
+        Ok(responses) => responses,
+        Err(reason) => {
+            connection.path().skip_address();
+            return Err(reason);
+        }
+    };
 
     let mut frame = SplitFrame::default();
     let mut ended = Vec::new();

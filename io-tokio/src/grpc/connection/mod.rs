@@ -74,7 +74,7 @@ impl DataArrived {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    /// Whether data has arrived since the last call.
+    /// Clears the flag. Returns whether data has arrived since the last call.
     pub(crate) fn take(&self) -> bool {
         self.0.swap(false, Ordering::Relaxed)
     }
@@ -129,19 +129,25 @@ impl Connection {
             .max_local_error_reset_streams(None)
             .handshake(TokioIo::new(transport))
             .await;
-        let sender = started.map(|(sender, dispatch)| {
-            let calls = shared.calls.clone();
-            shared.tasks.spawn(async move {
-                // Each call gets the error of the connection.
-                drop(dispatch.await);
-                calls.on_draining();
-            });
-            sender
-        });
+        let sender = match started {
+            Ok((sender, dispatch)) => {
+                let calls = shared.calls.clone();
+                shared.tasks.spawn(async move {
+                    // Each call gets the error of the connection.
+                    drop(dispatch.await);
+                    calls.on_draining();
+                });
+                Ok(sender)
+            }
+            Err(error) => Err(error),
+        };
 
         // The preface is checked first: it has the original I/O error, and hyper only a copy.
-        let closed = |_| io::Error::from(io::ErrorKind::ConnectionReset);
-        preface.await.map_err(closed)??;
+        match preface.await {
+            Ok(first_frame) => first_frame?,
+            // The transport was dropped before the server's first frame.
+            Err(_) => return Err(io::ErrorKind::ConnectionReset.into()),
+        }
         let sender = sender.map_err(|error| io::Error::other(&*status::cause(&error)))?;
         Ok(Connection { sender, shared })
     }
@@ -293,7 +299,7 @@ impl http_body::Body for ResponseBody {
     }
 }
 
-/// Refuses the page of a web server.
+/// Refuses a response whose content type is not gRPC, such as the page of a web server.
 fn check_content_type(headers: &HeaderMap) -> Result<(), String> {
     match headers.get(CONTENT_TYPE) {
         Some(kind) if !kind.as_bytes().starts_with(b"application/grpc") => Err(format!(

@@ -16,6 +16,7 @@ use tikv_tls::pem;
 /// The time for which the first read blocks. It lets a program such as `cat` finish, so that wrong
 /// contents are reported at once.
 const FIRST_WAIT: Duration = Duration::from_millis(200);
+/// The maximum number of pipes in [`RECENT`].
 const RECENT_MAX: usize = 64;
 
 /// The pipes that were opened last. A pipe belongs to the process and gives its bytes only once, so
@@ -34,7 +35,7 @@ impl KeptPipe {
             pipe.read_again();
             return pipe.contents();
         }
-        match Pipe::at(path)? {
+        match Pipe::open(path)? {
             Some(pipe) => self.0.get_or_init(|| pipe).contents(),
             None => pem::read_file(path),
         }
@@ -44,8 +45,8 @@ impl KeptPipe {
 struct Pipe {
     path: PathBuf,
     id: PipeId,
-    /// `None` until the pipe has ended.
-    read: Mutex<Option<io::Result<Vec<u8>>>>,
+    /// The result of reading the pipe. `None` until the pipe has ended.
+    result: Mutex<Option<io::Result<Vec<u8>>>>,
     has_ended: Condvar,
     /// Whether a thread reads the pipe, or waits for its next writer.
     has_reader: AtomicBool,
@@ -66,9 +67,9 @@ enum PipeId {
 }
 
 impl Pipe {
-    /// The pipe that a path names. If the pipe is new, begins to read it, and blocks for up to
-    /// [`FIRST_WAIT`] until it ends.
-    fn at(path: &Path) -> io::Result<Option<Arc<Pipe>>> {
+    /// Returns the pipe that a path names, or `None` if it names no pipe. If the pipe is new,
+    /// begins to read it, and blocks for up to [`FIRST_WAIT`] until it ends.
+    fn open(path: &Path) -> io::Result<Option<Arc<Pipe>>> {
         let id = PipeId::of(path);
         let mut recent = lock(&RECENT);
         let mut usable = recent.iter().rev().filter(|pipe| !pipe.has_failed());
@@ -78,8 +79,8 @@ impl Pipe {
             // A writer often removes its FIFO once that has been read.
             Err(_) => return Ok(usable.find(|pipe| pipe.path == path).cloned()),
         };
-        if let Some(known) = usable.find(|pipe| pipe.id == id) {
-            return Ok(Some(known.clone()));
+        if let Some(pipe) = usable.find(|pipe| pipe.id == id) {
+            return Ok(Some(pipe.clone()));
         }
 
         let pipe = Pipe::start(path, id)?;
@@ -89,20 +90,24 @@ impl Pipe {
         }
         drop(recent);
 
-        let is_pending = |read: &mut Option<_>| read.is_none();
-        let read = lock(&pipe.read);
-        drop(
-            pipe.has_ended
-                .wait_timeout_while(read, FIRST_WAIT, is_pending),
-        );
+        pipe.wait_for_end(FIRST_WAIT);
         Ok(Some(pipe))
+    }
+
+    fn wait_for_end(&self, timeout: Duration) {
+        let is_pending = |result: &mut Option<_>| result.is_none();
+        let result = lock(&self.result);
+        drop(
+            self.has_ended
+                .wait_timeout_while(result, timeout, is_pending),
+        );
     }
 
     fn start(path: &Path, id: PipeId) -> io::Result<Arc<Pipe>> {
         let pipe = Arc::new(Pipe {
             path: path.to_owned(),
             id,
-            read: Mutex::new(None),
+            result: Mutex::new(None),
             has_ended: Condvar::new(),
             has_reader: AtomicBool::new(true),
         });
@@ -121,7 +126,8 @@ impl Pipe {
         if had_reader {
             return;
         }
-        if self.spawn_reader().is_err() {
+        let spawned = self.spawn_reader();
+        if spawned.is_err() {
             self.has_reader.store(false, Ordering::Release);
         }
     }
@@ -131,10 +137,12 @@ impl Pipe {
         // Not one of tokio's threads, for which the runtime would wait at its end.
         let thread = thread::Builder::new().name("tikv-pem".into());
         thread.spawn(move || {
-            let new = pem::read_file(&pipe.path);
-            let mut read = lock(&pipe.read);
-            if read.is_none() || new.as_ref().is_ok_and(|bytes| !bytes.is_empty()) {
-                *read = Some(new);
+            let new_result = pem::read_file(&pipe.path);
+            let has_contents = new_result.as_ref().is_ok_and(|bytes| !bytes.is_empty());
+            let mut result = lock(&pipe.result);
+            // A renewal that fails or is empty does not replace the earlier result.
+            if result.is_none() || has_contents {
+                *result = Some(new_result);
             }
             pipe.has_reader.store(false, Ordering::Release);
             pipe.has_ended.notify_all();
@@ -144,13 +152,15 @@ impl Pipe {
 
     /// Whether the pipe has ended without any contents. New options then try the next writer.
     fn has_failed(&self) -> bool {
-        let read = lock(&self.read);
-        read.as_ref()
-            .is_some_and(|read| read.as_ref().map_or(true, Vec::is_empty))
+        match &*lock(&self.result) {
+            Some(Ok(bytes)) => bytes.is_empty(),
+            Some(Err(_)) => true,
+            None => false,
+        }
     }
 
     fn contents(&self) -> io::Result<Vec<u8>> {
-        match &*lock(&self.read) {
+        match &*lock(&self.result) {
             Some(Ok(bytes)) if bytes.is_empty() => Err(io::Error::other(
                 "the pipe is empty; check the program that writes it",
             )),
@@ -174,7 +184,7 @@ impl PipeId {
         let file = path.metadata()?;
         let kind = file.file_type();
         let is_pipe =
-            kind.is_fifo() || kind.is_char_device() && std::fs::File::open(path)?.is_terminal();
+            kind.is_fifo() || (kind.is_char_device() && std::fs::File::open(path)?.is_terminal());
         Ok(is_pipe.then(|| PipeId::Inode {
             device: file.dev(),
             inode: file.ino(),
@@ -191,13 +201,16 @@ impl PipeId {
 }
 
 /// Whether opening the path again may find another writer. A terminal is read only once.
+#[cfg(unix)]
 fn is_fifo(path: &Path) -> bool {
-    #[cfg(unix)]
-    let is_fifo = |it: std::fs::Metadata| std::os::unix::fs::FileTypeExt::is_fifo(&it.file_type());
-    #[cfg(unix)]
-    return path.metadata().is_ok_and(is_fifo);
-    #[cfg(not(unix))]
-    return PipeId::of(path).is_ok_and(|id| id.is_some());
+    use std::os::unix::fs::FileTypeExt;
+
+    path.metadata().is_ok_and(|it| it.file_type().is_fifo())
+}
+
+#[cfg(not(unix))]
+fn is_fifo(path: &Path) -> bool {
+    PipeId::of(path).is_ok_and(|id| id.is_some())
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

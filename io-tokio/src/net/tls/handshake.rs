@@ -8,7 +8,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
-use super::load::Role;
+use super::load::{LoadedTls, Role};
 use super::{HttpVersion, Rejection, Tls};
 use crate::net::connector::BoxStream;
 
@@ -35,7 +35,10 @@ impl Tls {
         stream: BoxStream,
     ) -> io::Result<BoxStream> {
         // An error may be temporary: a file is being replaced, or a pipe has not ended yet.
-        let (mut config, skipped) = self.load().map_err(io::Error::other)?;
+        let LoadedTls {
+            mut config,
+            skipped,
+        } = self.load().map_err(io::Error::other)?;
         // Without ALPN, a server speaks HTTP/1.1.
         let alpn = (version == HttpVersion::Two).then_some(ALPN_HTTP2);
         config.alpn_protocols.extend(alpn.map(Vec::from));
@@ -104,7 +107,7 @@ impl Rejection {
         }
         Some(match cause.downcast_ref()? {
             Error::InvalidMessage(InvalidMessage::InvalidContentType) => Rejection::NotTls,
-            // A certificate that was just issued, and a clock that is behind.
+            // This is temporary if the certificate was just issued and the local clock is behind.
             Error::InvalidCertificate(
                 Certificate::NotValidYet | Certificate::NotValidYetContext { .. },
             ) => return None,

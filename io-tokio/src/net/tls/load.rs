@@ -9,7 +9,7 @@ use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 
-use super::{Pem, PemFile, Tls, is_contents};
+use super::{ClientIdentity, Pem, PemFile, Tls, is_contents};
 
 /// The purpose of a file.
 #[derive(Clone, Copy)]
@@ -19,40 +19,51 @@ pub(super) enum Role {
     Key,
 }
 
+/// The result of reading the files of [`Tls`].
+pub(super) struct LoadedTls {
+    pub(super) config: ClientConfig,
+    /// The certificates of the CA file that can't be authorities.
+    pub(super) skipped: Vec<Skipped>,
+}
+
 impl Tls {
     /// Whether a file is a pipe that has not ended yet. Begins to read each pipe, since one program
     /// may write them in any order.
     pub(super) fn awaits_pipe(&self) -> bool {
-        let identity = self.identity.iter().flat_map(|(chain, key)| [chain, key]);
+        let identity_pems = self.identity.iter().flat_map(|it| [&it.chain, &it.key]);
         let mut is_waiting = false;
-        for pem in identity.chain([&self.ca]) {
+        for pem in identity_pems.chain([&self.ca]) {
             is_waiting |= pem.awaits_pipe();
         }
         is_waiting
     }
 
-    /// Reads all files. Also returns the certificates that can't be authorities.
-    pub(super) fn load(&self) -> Result<(ClientConfig, Vec<Skipped>), String> {
+    /// Reads all files.
+    pub(super) fn load(&self) -> Result<LoadedTls, String> {
         let authorities = pem::authorities(&self.ca.read(Role::Ca)?, Peer::Server);
         let authorities = authorities.map_err(|problem| self.ca.explain(Role::Ca, &problem))?;
 
-        let provider = provider()?;
+        let provider = crypto_provider()?;
         let builder = ClientConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
             .with_root_certificates(authorities.roots);
         let config = match &self.identity {
             None => builder.with_no_client_auth(),
-            Some((chain, key)) => {
-                let identity = SingleCertAndKey::from(identity(chain, key, &provider)?);
-                builder.with_client_cert_resolver(Arc::new(identity))
+            Some(identity) => {
+                let resolver = SingleCertAndKey::from(load_identity(identity, &provider)?);
+                builder.with_client_cert_resolver(Arc::new(resolver))
             }
         };
-        Ok((config, authorities.skipped))
+        Ok(LoadedTls {
+            config,
+            skipped: authorities.skipped,
+        })
     }
 }
 
-fn provider() -> Result<Arc<CryptoProvider>, &'static str> {
+/// The default provider of the process, or else the one over ring.
+fn crypto_provider() -> Result<Arc<CryptoProvider>, &'static str> {
     let provider = CryptoProvider::get_default().cloned();
     #[cfg(feature = "tls")]
     let provider = provider.or_else(|| Some(Arc::new(tikv_tls::provider::ring())));
@@ -61,7 +72,11 @@ fn provider() -> Result<Arc<CryptoProvider>, &'static str> {
     )
 }
 
-fn identity(chain: &Pem, key: &Pem, provider: &CryptoProvider) -> Result<CertifiedKey, String> {
+fn load_identity(
+    identity: &ClientIdentity,
+    provider: &CryptoProvider,
+) -> Result<CertifiedKey, String> {
+    let ClientIdentity { chain, key } = identity;
     let certificates = chain.read(Role::Certificate)?;
     let keys = key.read(Role::Key)?;
     pem::identity(&certificates, &keys, provider).map_err(|problem| match problem {

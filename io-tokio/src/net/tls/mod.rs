@@ -57,9 +57,15 @@ use super::connector::BoxStream;
 #[doc(alias = "Security")]
 pub struct Tls {
     ca: Pem,
-    /// A certificate and its key.
-    identity: Option<(Pem, Pem)>,
+    identity: Option<ClientIdentity>,
     server_name: Option<String>,
+}
+
+/// The client's certificate, followed by its issuers, and its private key.
+#[derive(Clone, PartialEq, Eq)]
+struct ClientIdentity {
+    chain: Pem,
+    key: Pem,
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -98,10 +104,11 @@ impl Pem {
 fn is_contents(path: &Path) -> bool {
     let text = path.to_string_lossy();
     let is_base64 = |c: char| c.is_ascii_alphanumeric() || "+/= ".contains(c);
-    // These are the first characters of `-----` and of any DER sequence in Base64.
-    let is_encoded = text.starts_with("LS0tLS")
-        || text.starts_with('M') && text.len() >= 64 && text.chars().all(is_base64);
-    text.contains("-----") || text.trim_end().contains('\n') || is_encoded
+    let is_pem = text.contains("-----") || text.trim_end().contains('\n');
+    // In Base64, `-----` begins with `LS0tLS`, and any DER sequence begins with `M`.
+    let is_encoded_pem = text.starts_with("LS0tLS");
+    let is_body = text.starts_with('M') && text.len() >= 64 && text.chars().all(is_base64);
+    is_pem || is_encoded_pem || is_body
 }
 
 impl Tls {
@@ -130,7 +137,10 @@ impl Tls {
         certificate: impl Into<PathBuf>,
         key: impl Into<PathBuf>,
     ) -> Self {
-        self.identity = Some((Pem::file(certificate), Pem::file(key)));
+        self.identity = Some(ClientIdentity {
+            chain: Pem::file(certificate),
+            key: Pem::file(key),
+        });
         self
     }
 
@@ -141,7 +151,10 @@ impl Tls {
         certificate: impl Into<Vec<u8>>,
         key: impl Into<Vec<u8>>,
     ) -> Self {
-        self.identity = Some((Pem::Bytes(certificate.into()), Pem::Bytes(key.into())));
+        self.identity = Some(ClientIdentity {
+            chain: Pem::Bytes(certificate.into()),
+            key: Pem::Bytes(key.into()),
+        });
         self
     }
 
@@ -199,6 +212,12 @@ impl Rejection {
     }
 }
 
+impl fmt::Debug for ClientIdentity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&(&self.chain, &self.key), f)
+    }
+}
+
 impl fmt::Debug for Pem {
     /// Omits the private key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -227,7 +246,10 @@ impl TryFrom<Files> for Tls {
 
     fn try_from(files: Files) -> Result<Self, &'static str> {
         let identity = match (files.cert, files.key) {
-            (Some(cert), Some(key)) => Some((Pem::file(cert), Pem::file(key))),
+            (Some(cert), Some(key)) => Some(ClientIdentity {
+                chain: Pem::file(cert),
+                key: Pem::file(key),
+            }),
             (None, None) => None,
             _ => return Err("set both `cert` and `key`, or neither"),
         };

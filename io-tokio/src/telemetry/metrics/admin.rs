@@ -43,18 +43,18 @@ pub(super) fn record(series: &Series, measure: AdminMeasure) {
         }
         AdminMeasure::SafeTimestamp {
             store,
-            known,
+            known: cached,
             reported,
         } => {
             let id = decimal(store);
             let store = if store == 0 { "cluster" } else { &id };
             let result = match reported {
                 None => "fail",
-                Some(_) if known > reported => "skip",
+                Some(_) if cached > reported => "skip",
                 Some(_) => "success",
             };
             series.count(&SAFE_TS_UPDATES, [result, store], 1);
-            if let Some(safe_ts) = known.max(reported).filter(|it| !it.is_zero()) {
+            if let Some(safe_ts) = cached.max(reported).filter(|it| !it.is_zero()) {
                 series.set(&SAFE_TS_GAP, [store], unix_now() - unix_seconds(safe_ts));
             }
         }
@@ -76,14 +76,12 @@ pub(super) fn record(series: &Series, measure: AdminMeasure) {
 }
 
 fn safe_point_load_label(is_ok: bool, is_compatible: bool) -> &'static str {
-    if is_compatible {
-        return if is_ok {
-            "ok_compatible"
-        } else {
-            "fail_compatible"
-        };
+    match (is_ok, is_compatible) {
+        (true, false) => "ok",
+        (true, true) => "ok_compatible",
+        (false, false) => "fail",
+        (false, true) => "fail_compatible",
     }
-    if is_ok { "ok" } else { "fail" }
 }
 
 /// The number of running GC workers. Only they keep the safe point current: without one, the alert
@@ -92,7 +90,8 @@ fn safe_point_load_label(is_ok: bool, is_compatible: bool) -> &'static str {
 pub(super) struct GcWorkers(Mutex<usize>);
 
 impl GcWorkers {
-    pub(super) fn count(&self, series: &Series, is_running: bool) {
+    /// Records that a worker has started, or stopped.
+    pub(super) fn on_worker_changed(&self, series: &Series, is_running: bool) {
         let mut workers = lock(&self.0);
         *workers = workers.saturating_add_signed(if is_running { 1 } else { -1 });
         if *workers == 0 {
@@ -108,7 +107,7 @@ impl GcWorkers {
     fn advance(&self, series: &Series, to: Timestamp) {
         let workers = lock(&self.0);
         if *workers > 0 {
-            series.update(&SAFE_POINT, [], |known| known.max(unix_seconds(to)));
+            series.update(&SAFE_POINT, [], |current| current.max(unix_seconds(to)));
         }
     }
 }

@@ -91,8 +91,8 @@ impl Stores {
         }
 
         readings.replace(series, cluster.client, values);
-        let known = &readings.of_gauges;
-        lock(&self.flows).retain(|store, _| known.contains_key(&GaugeId::Liveness(*store)));
+        let gauges = &readings.of_gauges;
+        lock(&self.flows).retain(|store, _| gauges.contains_key(&GaugeId::Liveness(*store)));
     }
 
     /// The stores that a client knows.
@@ -157,7 +157,8 @@ impl Readings {
     fn replace(&mut self, series: &Series, client: usize, values: BTreeMap<GaugeId, u64>) {
         let mut before = self.of_clients.remove(&client).unwrap_or_default();
         for (gauge, value) in &values {
-            self.change(series, client, gauge, before.remove(gauge), Some(*value));
+            let old = before.remove(gauge);
+            self.change(series, client, gauge, old, Some(*value));
         }
         for (gauge, old) in before {
             self.change(series, client, &gauge, Some(old), None);

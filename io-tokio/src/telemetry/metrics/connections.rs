@@ -102,12 +102,15 @@ pub(crate) struct PoolMeter {
 
 #[derive(Debug)]
 struct History {
-    /// The arrival of the first request of the next batch, and of the previous one.
+    /// The arrival of the first request of the next batch.
     head_at: Instant,
+    /// The arrival of the first request of the previous batch.
     last_head_at: Option<Instant>,
-    sent_at: Option<Instant>,
+    /// The time at which the previous batch was sent.
+    last_sent_at: Option<Instant>,
     connections: Vec<ConnectionHistory>,
-    /// The successive refreshes without a connection, in which the store or its proxy was unknown.
+    /// The number of successive refreshes in which no connection was open, and no client knew the
+    /// store or its proxy.
     absences: u32,
 }
 
@@ -122,6 +125,17 @@ struct ConnectionHistory {
     is_broken: bool,
     /// The first attempt to reopen the connection since it broke.
     reopening_since: Option<Instant>,
+}
+
+impl ConnectionHistory {
+    /// Counts the requests that have ended since the last reading as retired. Returns their number.
+    fn retire_ended(&mut self, reading: &ConnectionReading) -> u64 {
+        // A frame may have been taken since the reading, or not be counted yet.
+        let ended = self.tracked.saturating_sub(reading.in_flight as u64);
+        let newly_ended = ended.saturating_sub(self.retired);
+        self.retired += newly_ended;
+        newly_ended
+    }
 }
 
 impl PoolMeter {
@@ -139,7 +153,7 @@ impl PoolMeter {
             history: Mutex::new(History {
                 head_at: Instant::ZERO,
                 last_head_at: None,
-                sent_at: None,
+                last_sent_at: None,
                 connections: vec![ConnectionHistory::default(); connections.max(1)],
                 absences: 0,
             }),
@@ -193,22 +207,26 @@ impl PoolMeter {
 
     /// Sets the gauges of the connections, given the addresses of the known stores. If a store has
     /// left the cluster, its gauges are reset once, and then left to the recorder's idle timeout.
-    pub(crate) fn refresh(&self, readings: &[ConnectionReading], known: &BTreeSet<Arc<str>>) {
+    pub(crate) fn refresh(
+        &self,
+        readings: &[ConnectionReading],
+        store_addresses: &BTreeSet<Arc<str>>,
+    ) {
         let is_connected = readings
             .iter()
             .any(|it| it.status == ConnectionStatus::Ready);
         let mut addresses = self.forward_to.iter().chain([&self.target]);
-        let is_present = is_connected || addresses.all(|it| known.contains(it));
+        let is_present = is_connected || addresses.all(|it| store_addresses.contains(it));
 
-        let absences = {
-            let absences = &mut lock(&self.history).absences;
-            *absences = if is_present {
-                0
-            } else {
-                absences.saturating_add(1)
-            };
-            *absences
+        let mut history = lock(&self.history);
+        let absences = if is_present {
+            0
+        } else {
+            history.absences.saturating_add(1)
         };
+        history.absences = absences;
+        drop(history);
+
         if absences <= ABSENCES_MAX {
             self.record_connections(readings, absences == ABSENCES_MAX);
         }
@@ -229,14 +247,7 @@ impl PoolMeter {
                     .set(&STATE, [&id, &self.target, name], is_current.into());
             }
 
-            let retired = {
-                let connection = &mut lock(&self.history).connections[conn];
-                // A frame may have been taken since the reading, or not be counted yet.
-                let total = connection.tracked.saturating_sub(reading.in_flight as u64);
-                let more = total.saturating_sub(connection.retired);
-                connection.retired += more;
-                more
-            };
+            let retired = lock(&self.history).connections[conn].retire_ended(reading);
             self.with_labels(conn, |labels| self.series.count(&RETIRED, labels, retired));
         }
     }
@@ -249,17 +260,21 @@ impl PoolMeter {
         // Requests that are left in the queue begin the next batch.
         let head_at = std::mem::replace(&mut history.head_at, now);
         let last_head_at = history.last_head_at.replace(head_at);
-        let sent_at = history.sent_at.replace(now);
+        let last_sent_at = history.last_sent_at.replace(now);
         drop(history);
 
         series.observe(&BATCH_SIZE, [target], requests as f64);
         if series.config.pending_requests_histogram {
             series.observe(&PENDING, [target], pending as f64);
         }
-        if let (Some(last_head_at), Some(sent_at)) = (last_head_at, sent_at) {
+        if let (Some(last_head_at), Some(last_sent_at)) = (last_head_at, last_sent_at) {
             series.time(&ARRIVALS, [target], head_at.since(last_head_at));
-            series.time(&SEND_LOOP, [target, "wait-head"], head_at.since(sent_at));
-            series.time(&SEND_LOOP, [target, "send"], now.since(sent_at));
+            series.time(
+                &SEND_LOOP,
+                [target, "wait-head"],
+                head_at.since(last_sent_at),
+            );
+            series.time(&SEND_LOOP, [target, "send"], now.since(last_sent_at));
         }
         if now.since(head_at) > TAIL {
             series.time(&SEND_TAIL, [target], now.since(head_at));
@@ -276,11 +291,11 @@ impl PoolMeter {
         let waited = at.since(since);
         let delay = time_since_sent(tikv_send_time_ns);
 
-        self.with_labels(conn, |labels @ [target, conn, forward]| {
-            series.time(&RECV_LOOP, [target, conn, forward, "recv"], waited);
+        self.with_labels(conn, |labels @ [target, index, forward]| {
+            series.time(&RECV_LOOP, [target, index, forward, "recv"], waited);
             series.time(
                 &RECV_LOOP,
-                [target, conn, forward, "process"],
+                [target, index, forward, "process"],
                 now.since(at),
             );
             if waited > TAIL {
@@ -300,7 +315,8 @@ impl PoolMeter {
         outcome: Outcome<'_>,
     ) {
         let store = &*decimal(self.store);
-        let stage = |stage, result, time| self.series.time(&STAGES, [store, stage, result], time);
+        let record_stage =
+            |stage, result, time| self.series.time(&STAGES, [store, stage, result], time);
         let result = match outcome {
             Outcome::Response => "ok",
             Outcome::Cancelled => "canceled",
@@ -309,12 +325,12 @@ impl PoolMeter {
             Outcome::Failed(_) => "failed",
         };
         let Some(sent_at) = sent_at else {
-            return stage("batch_wait", result, now.since(queued_at));
+            return record_stage("batch_wait", result, now.since(queued_at));
         };
-        stage("batch_wait", "ok", sent_at.since(queued_at));
-        stage("recv_wait", result, now.since(sent_at));
+        record_stage("batch_wait", "ok", sent_at.since(queued_at));
+        record_stage("recv_wait", result, now.since(sent_at));
         if let Outcome::Response = outcome {
-            stage("done", result, now.since(queued_at));
+            record_stage("done", result, now.since(queued_at));
         }
     }
 
@@ -324,10 +340,12 @@ impl PoolMeter {
         let connection = &mut history.connections[conn];
         connection.receiving_since = now;
         // Streams are reopened on demand, so the time before the first attempt is no outage.
-        if std::mem::take(&mut connection.is_broken) {
+        if connection.is_broken {
+            connection.is_broken = false;
             connection.reopening_since = Some(began);
         }
-        if is_ok && let Some(since) = connection.reopening_since.take() {
+        if is_ok && let Some(since) = connection.reopening_since {
+            connection.reopening_since = None;
             drop(history);
             self.series.time(&UNAVAILABLE, [], now.since(since));
         }

@@ -30,10 +30,12 @@ metrics! {
 #[derive(Debug, Default)]
 pub(super) struct Feeds(Mutex<FeedReadings>);
 
-/// Each feed reports every second, so the maximum and the sums are not calculated anew.
+/// The readings with their maximum and sums. These are updated with each reading instead of being
+/// calculated anew, because each feed reports every second.
 #[derive(Debug, Default)]
 struct FeedReadings {
     by_feed: BTreeMap<usize, FeedReading>,
+    /// The lag and the id of each feed, so that the last entry has the maximum.
     lags: BTreeSet<(Duration, usize)>,
     held_bytes: usize,
     spilled_bytes: u64,
@@ -55,7 +57,7 @@ impl FeedReadings {
         reading
     }
 
-    fn change(&mut self, feed: usize, change: impl FnOnce(&mut FeedReading)) {
+    fn update_feed(&mut self, feed: usize, change: impl FnOnce(&mut FeedReading)) {
         let mut reading = self.remove(feed);
         change(&mut reading);
         self.lags.insert((reading.lag, feed));
@@ -73,13 +75,13 @@ impl Feeds {
                 lag,
                 held_bytes,
             } => self.update(series, |feeds| {
-                feeds.change(feed, |reading| {
+                feeds.update_feed(feed, |reading| {
                     reading.lag = lag;
                     reading.held_bytes = held_bytes;
                 });
             }),
             FeedMeasure::Spilled { feed, bytes } => self.update(series, |feeds| {
-                feeds.change(feed, |reading| reading.spilled_bytes = bytes);
+                feeds.update_feed(feed, |reading| reading.spilled_bytes = bytes);
             }),
             FeedMeasure::Behind { cause } => series.count(&BEHIND, [cause], 1),
             FeedMeasure::Ended { feed } => self.update(series, |feeds| _ = feeds.remove(feed)),

@@ -65,7 +65,7 @@ impl KeyCache {
     /// was called.
     #[inline]
     pub(super) fn with(&self, id: SeriesId, act: impl Fn(&Key, &mut Handles)) -> bool {
-        let found = THREAD_KEYS.try_with(|caches| {
+        let outcome = THREAD_KEYS.try_with(|caches| {
             let mut caches = caches.try_borrow_mut().ok()?;
             let index = self.search(&caches).ok()?;
             let (_, entry) = caches[index]
@@ -74,7 +74,7 @@ impl KeyCache {
             act(&entry.key, &mut entry.handles);
             Some(())
         });
-        found.is_ok_and(|found| found.is_some())
+        matches!(outcome, Ok(Some(())))
     }
 
     /// Adds a key for this thread.
@@ -89,12 +89,15 @@ impl KeyCache {
                 // them.
                 caches.retain(|it| it.cache.strong_count() > 0);
             }
-            let index = self.search(&caches).unwrap_or_else(|index| {
-                let cache = Arc::downgrade(&self.0);
-                let keys = HashTable::new();
-                caches.insert(index, KeysOfThread { cache, keys });
-                index
-            });
+            let index = match self.search(&caches) {
+                Ok(index) => index,
+                Err(index) => {
+                    let cache = Arc::downgrade(&self.0);
+                    let keys = HashTable::new();
+                    caches.insert(index, KeysOfThread { cache, keys });
+                    index
+                }
+            };
             let entry = KeyWithHandles {
                 key: shared,
                 handles: Handles::default(),
@@ -103,6 +106,7 @@ impl KeyCache {
         });
     }
 
+    /// The index of this cache in the list of a thread, or else the index at which to insert it.
     fn search(&self, caches: &[KeysOfThread]) -> Result<usize, usize> {
         caches.binary_search_by_key(&Arc::as_ptr(&self.0), |it| it.cache.as_ptr())
     }

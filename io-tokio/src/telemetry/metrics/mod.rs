@@ -63,7 +63,8 @@ impl Metrics {
     /// Describes the metrics if the recorder has changed, as when it is installed after `connect`.
     fn describe(&self) {
         let recorder = metrics::with_recorder(RecorderId::of);
-        if lock(&self.described_to).replace(recorder) == Some(recorder) {
+        let previous = lock(&self.described_to).replace(recorder);
+        if previous == Some(recorder) {
             return;
         }
         for metric in descriptions() {
@@ -75,7 +76,7 @@ impl Metrics {
     pub(crate) fn record(&self, measure: &Measure<'_>) {
         let series = &*self.series;
         match *measure {
-            // The results of a call whose future is being dropped.
+            // A call that is dropped reports one of these results from its destructor.
             Measure::CallEnded(ended)
                 if matches!(ended.result, CallResult::Dropped | CallResult::Timeout) =>
             {
@@ -101,7 +102,7 @@ impl Metrics {
             Measure::Routing(measure) => routing::record(series, measure),
             Measure::Txn(measure) => txn::record(series, measure),
             Measure::Admin(AdminMeasure::GcWorker { is_running }) => {
-                self.gc.count(series, is_running)
+                self.gc.on_worker_changed(series, is_running)
             }
             Measure::Admin(measure) => admin::record(series, measure),
             Measure::Feed(measure) => self.feeds.record(series, measure),
