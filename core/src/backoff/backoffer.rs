@@ -92,7 +92,8 @@ impl Backoffer {
     ///
     /// # Errors
     ///
-    /// The budget is used up, or the deadline has passed.
+    /// The budget is used up, the deadline has passed, or `cause` is an
+    /// [`Error::ClusterIdMismatch`], which is never retried.
     pub(crate) fn next(
         &mut self,
         kind: BackoffKind,
@@ -118,11 +119,12 @@ impl Backoffer {
         if let Some(cap) = cap {
             delay = self.capped(delay, cap);
         }
-        if let Some(early) = self.history.as_ref().and_then(|h| h.first_early_end)
-            && early.kind == kind
-            && now < early.planned_end
+        // After an early retry, only the rest of that backoff is left: see `on_ended_early`.
+        if let Some(early_end) = self.history.as_ref().and_then(|h| h.first_early_end)
+            && early_end.kind == kind
+            && now < early_end.planned_end
         {
-            delay = delay.min(early.planned_end - now);
+            delay = delay.min(early_end.planned_end - now);
         }
         if let Some(deadline) = self.deadline {
             delay = delay.min(deadline - now);
@@ -147,9 +149,9 @@ impl Backoffer {
             self.short_caps = 0;
             return delay.min(cap);
         }
-        let least_ms = (1_u64 << self.short_caps.min(SHORT_CAP_DOUBLINGS_MAX)) / 2;
+        let min_cap_ms = (1_u64 << self.short_caps.min(SHORT_CAP_DOUBLINGS_MAX)) / 2;
         self.short_caps = self.short_caps.saturating_add(1);
-        delay.min(cap.max(Duration::from_millis(least_ms)))
+        delay.min(cap.max(Duration::from_millis(min_cap_ms)))
     }
 
     /// Also records each later failure in `shared`.
@@ -261,9 +263,9 @@ impl Backoffer {
 
     /// Returns the end of the retry timeout. Locks have one timeout, and all other failures share
     /// another. If the timeout has not begun yet, this call sets its end to `end`.
-    pub(crate) fn retries_until(&mut self, is_lock: bool, end: Instant) -> Instant {
+    pub(crate) fn retries_until(&mut self, is_lock_wait: bool, end: Instant) -> Instant {
         let history = self.history.get_or_insert_default();
-        if is_lock {
+        if is_lock_wait {
             *history.lock_retries_until.get_or_insert(end)
         } else {
             *history.retries_until.get_or_insert(end)
@@ -298,8 +300,9 @@ impl Backoffer {
         };
         let budget = Duration::from_millis(self.budget_ms.into());
         let excluded_max = Duration::from_millis(self.excluded_ms_max.into()).max(budget);
-        history.total - history.excluded >= budget
-            || is_excluded(kind) && history.excluded >= excluded_max
+        let is_budget_used_up = history.total - history.excluded >= budget;
+        let is_at_excluded_max = is_excluded(kind) && history.excluded >= excluded_max;
+        is_budget_used_up || is_at_excluded_max
     }
 
     /// The rest of the budget; `None` if there is no limit.
@@ -347,9 +350,12 @@ impl Backoffer {
     /// The error for a deadline that passed during `waiting_for`. `last` is the most recent error.
     pub(crate) fn deadline_exceeded(&self, waiting_for: Why, last: Option<Error>) -> Error {
         let earlier = self.last_cause();
-        let last = last.filter(|last| !earlier.is_some_and(|it| was_cut_short(last, it)));
-        let last = last.or_else(|| earlier.cloned());
-        let exceeded = DeadlineExceeded::new(waiting_for, self.attempts(), last);
+        let cause = match (last, earlier) {
+            (Some(last), Some(earlier)) if was_cut_short(&last, earlier) => Some(earlier.clone()),
+            (Some(last), _) => Some(last),
+            (None, earlier) => earlier.cloned(),
+        };
+        let exceeded = DeadlineExceeded::new(waiting_for, self.attempts(), cause);
         Error::DeadlineExceeded(Box::new(exceeded))
     }
 
@@ -360,7 +366,7 @@ impl Backoffer {
 }
 
 /// Whether the deadline passed while connecting to an address to which connecting has just failed.
-/// The `earlier` error has the reason.
+/// The `earlier` error is then the better cause, because it says why connecting fails.
 fn was_cut_short(last: &Error, earlier: &Error) -> bool {
     let Error::Transport(last) = last else {
         return false;

@@ -87,6 +87,7 @@ impl Recoveries {
             watch.waiting.insert(number);
         }
         if has_recovered {
+            // The new backoff has no waker yet, so there is nothing to wake.
             state.release(number, now);
         }
         WaitingCall {
@@ -216,9 +217,11 @@ fn retry_interval(delay: Duration) -> Duration {
 
 /// The time for which a service is watched after a backoff, so that it covers the next attempt.
 const WATCH_TIME: Duration = Duration::from_secs(5);
+/// The interval between the first retries after a recovery.
 const FIRST_INTERVAL: Duration = Duration::from_millis(2);
+/// The time after which the rate of retries doubles.
 const DOUBLING_TIME: Duration = Duration::from_millis(20);
-/// The highest rate is 16,000 retries in a second.
+/// The most doublings of the rate, which then is 16,000 retries in a second.
 const DOUBLINGS_MAX: u128 = 5;
 
 #[cfg(test)]

@@ -31,26 +31,31 @@ impl Timestamp {
     }
 }
 
+/// Parses `YYYYMMDD-HH:MM:SS[.fraction] +HHMM[ zone]` to milliseconds since the Unix epoch.
 fn unix_ms(text: &str) -> Option<u64> {
     let mut words = text.split(' ');
     let local = words.next()?;
     let offset = words.next()?;
-    if words.count() > 1 {
+    let _zone_name = words.next();
+    if words.next().is_some() {
         return None;
     }
 
-    let (local, fraction) = local.split_once('.').unwrap_or((local, "0"));
-    let (date, time) = local.split_once('-')?;
+    let (date_time, fraction) = local.split_once('.').unwrap_or((local, "0"));
+    let (date, time) = date_time.split_once('-')?;
     let local_seconds = days_since_1970(digits(date, 8)?)? * 86_400 + seconds_of_day(time)?;
     Some(to_utc(local_seconds, offset)? * 1000 + fraction_ms(fraction)?)
 }
 
 /// Parses `HH:MM:SS`.
 fn seconds_of_day(time: &str) -> Option<u64> {
-    let mut parts = time.split(':');
-    let mut part = |max| digits(parts.next()?, 2).filter(|value| *value <= max);
-    let seconds = part(23)? * 3600 + part(59)? * 60 + part(59)?;
-    parts.next().is_none().then_some(seconds)
+    let (hours, rest) = time.split_once(':')?;
+    let (minutes, seconds) = rest.split_once(':')?;
+    let hours = digits(hours, 2)?;
+    let minutes = digits(minutes, 2)?;
+    let seconds = digits(seconds, 2)?;
+    let is_valid = hours < 24 && minutes < 60 && seconds < 60;
+    is_valid.then_some(hours * 3600 + minutes * 60 + seconds)
 }
 
 /// Converts the decimals of a second to whole milliseconds.
@@ -58,6 +63,7 @@ fn fraction_ms(fraction: &str) -> Option<u64> {
     if fraction.is_empty() || !fraction.bytes().all(|it| it.is_ascii_digit()) {
         return None;
     }
+    // Cuts or pads the fraction to three digits.
     digits(&format!("{fraction:0<3.3}"), 3)
 }
 
@@ -81,21 +87,31 @@ fn digits(text: &str, count: usize) -> Option<u64> {
     text.parse().ok()
 }
 
-/// `date` has the decimal digits `YYYYMMDD`.
+/// The number of days from 1970-01-01 to `date`, which has the decimal digits `YYYYMMDD`. `None` if
+/// the date is earlier, or does not exist.
 fn days_since_1970(date: u64) -> Option<u64> {
     let year = date / 10_000;
     let month = date / 100 % 100;
     let day = date % 100;
-    let leap_days = |through: u64| through / 4 - through / 100 + through / 400;
-    let years = year.checked_sub(1970)?;
-    let february = 28 + leap_days(year) - leap_days(year - 1);
-    let months = [31, february, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
-    let (length, before) = months.get(..usize::try_from(month).ok()?)?.split_last()?;
-    let in_years = years * 365 + leap_days(year - 1) - leap_days(1969);
-    let in_months: u64 = before.iter().sum();
-    (1..=*length)
-        .contains(&day)
-        .then(|| in_years + in_months + day - 1)
+    let years_since_1970 = year.checked_sub(1970)?;
+
+    let february = 28 + leap_days_through(year) - leap_days_through(year - 1);
+    let month_lengths = [31, february, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
+    let month_index = usize::try_from(month.checked_sub(1)?).ok()?;
+    let month_length = *month_lengths.get(month_index)?;
+    if !(1..=month_length).contains(&day) {
+        return None;
+    }
+
+    let leap_days = leap_days_through(year - 1) - leap_days_through(1969);
+    let days_before_year = years_since_1970 * 365 + leap_days;
+    let days_before_month: u64 = month_lengths[..month_index].iter().sum();
+    Some(days_before_year + days_before_month + day - 1)
+}
+
+/// The number of leap days from the year 1 to the end of `year`.
+fn leap_days_through(year: u64) -> u64 {
+    year / 4 - year / 100 + year / 400
 }
 
 #[cfg(test)]

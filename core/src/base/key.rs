@@ -17,7 +17,8 @@ use smallvec::SmallVec;
 /// A bound above every key: by default, TiKV accepts keys of at most 8 KiB.
 static ABOVE_ALL: [u8; 8 * 1024 + 1] = [0xFF; 8 * 1024 + 1];
 
-/// The largest key of the maximum length that TiKV accepts as an argument.
+/// The largest key of the maximum length that TiKV accepts as an argument: 7279 bytes are the most
+/// whose memcomparable encoding fits into 8 KiB.
 pub(crate) static LAST: [u8; 7279] = [0xFF; 7279];
 
 /// Whether this bound is the client's substitute for "no end". It compares addresses: a caller's
@@ -66,10 +67,10 @@ macro_rules! from_pointers {
     )*};
 }
 
-/// Writes the methods and conversions that keys and values share. `$name` is a newtype of `Bytes`,
-/// and `$copy` copies a slice into `Bytes`.
+/// Writes the methods, the access to the bytes and the `Debug` output that keys and values share.
+/// `$name` is a newtype of `Bytes`.
 macro_rules! bytes_newtype {
-    ($name:ident, $copy:path) => {
+    ($name:ident) => {
         impl $name {
             /// Wraps static bytes without copying them.
             pub const fn from_static(bytes: &'static [u8]) -> Self {
@@ -100,6 +101,20 @@ macro_rules! bytes_newtype {
             }
         }
 
+        impl fmt::Debug for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                if are_redacted() {
+                    return f.write_str(REDACTED);
+                }
+                write!(f, "\"{}\"", self.0.escape_ascii())
+            }
+        }
+    };
+}
+
+/// Writes the conversions into the newtype `$name` that take over or share a buffer.
+macro_rules! from_buffers {
+    ($name:ident) => {
         impl From<Bytes> for $name {
             fn from(bytes: Bytes) -> Self {
                 $name(bytes)
@@ -124,33 +139,32 @@ macro_rules! bytes_newtype {
             }
         }
 
-        from_borrowed!($name, $copy: str, String, [u8], Vec<u8>, BytesMut);
-        // The items of a borrowed list of references, such as `&[&str]`.
-        from_borrowed!($name, $copy: &str, &String, &[u8], &Vec<u8>, &Bytes, &$name);
-        from_pointers!($name: Box<str>, Box<[u8]>, Arc<str>, Arc<[u8]>, Cow<'_, str>, Cow<'_, [u8]>);
-        from_pointers!($name: Arc<String>, Arc<Vec<u8>>);
-
         impl From<&Bytes> for $name {
             fn from(bytes: &Bytes) -> Self {
                 $name(bytes.clone())
             }
         }
 
+        impl From<&$name> for $name {
+            fn from(same: &$name) -> Self {
+                same.clone()
+            }
+        }
+    };
+}
+
+/// Writes the conversions into the newtype `$name` that copy. `$copy` copies a slice into `Bytes`.
+macro_rules! from_slices {
+    ($name:ident, $copy:path) => {
+        from_borrowed!($name, $copy: str, String, [u8], Vec<u8>, BytesMut);
+        // The items of a borrowed list of references, such as `&[&str]`.
+        from_borrowed!($name, $copy: &str, &String, &[u8], &Vec<u8>, &Bytes, &$name);
+        from_pointers!($name: Box<str>, Box<[u8]>, Arc<str>, Arc<[u8]>, Cow<'_, str>, Cow<'_, [u8]>);
+        from_pointers!($name: Arc<String>, Arc<Vec<u8>>);
+
         impl<const N: usize> From<&&[u8; N]> for $name {
             fn from(bytes: &&[u8; N]) -> Self {
                 Self::from(*bytes)
-            }
-        }
-
-        impl From<&$name> for Vec<u8> {
-            fn from(value: &$name) -> Self {
-                value.to_vec()
-            }
-        }
-
-        impl From<$name> for Vec<u8> {
-            fn from(value: $name) -> Self {
-                value.to_vec()
             }
         }
 
@@ -165,25 +179,27 @@ macro_rules! bytes_newtype {
                 $name($copy(bytes))
             }
         }
+    };
+}
 
-        impl From<&$name> for $name {
-            fn from(same: &$name) -> Self {
-                same.clone()
+/// Writes the conversions of the newtype `$name` into `Vec<u8>` and `Bytes`.
+macro_rules! into_buffers {
+    ($name:ident) => {
+        impl From<&$name> for Vec<u8> {
+            fn from(value: &$name) -> Self {
+                value.to_vec()
+            }
+        }
+
+        impl From<$name> for Vec<u8> {
+            fn from(value: $name) -> Self {
+                value.to_vec()
             }
         }
 
         impl From<$name> for Bytes {
             fn from(value: $name) -> Bytes {
                 value.0
-            }
-        }
-
-        impl fmt::Debug for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                if are_redacted() {
-                    return f.write_str(REDACTED);
-                }
-                write!(f, "\"{}\"", self.0.escape_ascii())
             }
         }
     };
@@ -221,7 +237,10 @@ pub(crate) fn are_redacted() -> bool {
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key(Bytes);
 
-bytes_newtype!(Key, copy_key);
+bytes_newtype!(Key);
+from_buffers!(Key);
+from_slices!(Key, copy_key);
+into_buffers!(Key);
 
 /// The longest key that needs only one allocation.
 const INLINE_KEY_LEN: usize = 48;
@@ -247,9 +266,9 @@ impl Key {
     /// The smallest key after all keys that begin with this one, `None` if there is none (the
     /// key is empty or all `0xFF`).
     pub fn prefix_end(&self) -> Option<Key> {
-        let keep = self.iter().rposition(|byte| *byte != 0xFF)?;
-        let mut end = self[..=keep].to_vec();
-        end[keep] += 1;
+        let last_index = self.iter().rposition(|byte| *byte != 0xFF)?;
+        let mut end = self[..=last_index].to_vec();
+        end[last_index] += 1;
         Some(end.into())
     }
 }
@@ -280,7 +299,10 @@ impl fmt::Display for Key {
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Value(Bytes);
 
-bytes_newtype!(Value, Bytes::copy_from_slice);
+bytes_newtype!(Value);
+from_buffers!(Value);
+from_slices!(Value, Bytes::copy_from_slice);
+into_buffers!(Value);
 
 /// For an index, whose values are the keys of other rows.
 impl From<Key> for Value {

@@ -88,8 +88,8 @@ impl Keyspace {
     pub fn range(&self, mode: KeyMode) -> Option<KeyRange> {
         match self {
             Keyspace::Id(id) if *id <= ID_MAX => {
-                let prefix = prefix(mode, *id);
-                Some(KeyRange::new(prefix, Some(after(prefix).into())))
+                let prefix = prefix_of(mode, *id);
+                Some(KeyRange::new(prefix, Some(prefix_end(prefix).into())))
             }
             Keyspace::Id(_) | Keyspace::Name(_) => None,
         }
@@ -132,12 +132,12 @@ const TXN_PREFIX: u8 = b'x';
 const RAW_PREFIX: u8 = b'r';
 
 /// The prefix of a keyspace, whose id has at most 24 bits.
-fn prefix(mode: KeyMode, id: u32) -> [u8; PREFIX_LEN] {
-    let mode = match mode {
+fn prefix_of(mode: KeyMode, id: u32) -> [u8; PREFIX_LEN] {
+    let mode_byte = match mode {
         KeyMode::Txn => TXN_PREFIX,
         KeyMode::Raw => RAW_PREFIX,
     };
-    ((u32::from(mode) << 24) | id).to_be_bytes()
+    ((u32::from(mode_byte) << 24) | id).to_be_bytes()
 }
 
 fn id_of(prefix: [u8; PREFIX_LEN]) -> u32 {
@@ -145,7 +145,7 @@ fn id_of(prefix: [u8; PREFIX_LEN]) -> u32 {
 }
 
 /// The first key after all that begin with this prefix.
-fn after(prefix: [u8; PREFIX_LEN]) -> [u8; PREFIX_LEN] {
+fn prefix_end(prefix: [u8; PREFIX_LEN]) -> [u8; PREFIX_LEN] {
     (u32::from_be_bytes(prefix) + 1).to_be_bytes()
 }
 
@@ -162,7 +162,7 @@ impl KeyCodec {
     pub(crate) fn new(mode: KeyMode, keyspace: Option<u32>) -> Self {
         KeyCodec {
             mode,
-            prefix: keyspace.map(|id| prefix(mode, id)),
+            prefix: keyspace.map(|id| prefix_of(mode, id)),
         }
     }
 
@@ -182,7 +182,7 @@ impl KeyCodec {
 
     /// The first key after the keyspace, as requests to TiKV have it.
     pub(crate) fn end(self) -> Option<[u8; PREFIX_LEN]> {
-        self.prefix.map(after)
+        self.prefix.map(prefix_end)
     }
 
     /// Whether the bounds of regions are the caller's keys.
@@ -192,11 +192,11 @@ impl KeyCodec {
 
     /// The maximum length of a caller's key, if TiKV accepts stored keys of `limit` bytes.
     pub(crate) fn key_len_max(self, limit: usize) -> usize {
-        let limit = match self.mode {
+        let prefixed_len_max = match self.mode {
             KeyMode::Txn => codec::decoded_len_max(limit),
             KeyMode::Raw => limit,
         };
-        limit.saturating_sub(self.prefix.map_or(0, |prefix| prefix.len()))
+        prefixed_len_max.saturating_sub(self.prefix.map_or(0, |prefix| prefix.len()))
     }
 
     /// Encodes a key for a region lookup in PD.
@@ -241,6 +241,7 @@ impl KeyCodec {
         let mut key = codec::decode_up(bound);
         if let Some(prefix) = self.prefix {
             if !key.starts_with(&prefix) {
+                // A bound before the keyspace is below all of its keys; one after it is above them.
                 return (*key < prefix[..]).then_some(Key::EMPTY);
             }
             key.advance(PREFIX_LEN);
@@ -256,8 +257,8 @@ impl KeyCodec {
             return Some(KeyRange::new(start, None));
         }
         let end = self.decode_bound(end);
-        let is_before = self.prefix.is_some() && end == Some(Key::EMPTY);
-        (!is_before).then(|| KeyRange::new(start, end))
+        let ends_before_keyspace = self.prefix.is_some() && end == Some(Key::EMPTY);
+        (!ends_before_keyspace).then(|| KeyRange::new(start, end))
     }
 }
 

@@ -97,10 +97,12 @@ impl KeyspaceCodec {
         if self.0.prefix().is_none() {
             return Ok(stored);
         }
-        let end = stored.end().map(|end| codec::encode(end));
+        // The inner codec cuts a range to the keyspace, but it takes region keys.
+        let region_end = stored.end().map(|end| codec::encode(end));
+        let region_start = codec::encode(start);
         let range = self
             .0
-            .decode_range(&codec::encode(start), &end.unwrap_or_default());
+            .decode_range(&region_start, &region_end.unwrap_or_default());
         range.ok_or_else(|| self.outside_keyspace_error(format_args!("range {stored:?}")))
     }
 
@@ -127,6 +129,7 @@ impl KeyspaceCodec {
     /// Converts the bounds of a range to region keys.
     pub fn encode_region_range(&self, range: &KeyRange) -> KeyRange {
         let (start, end) = self.0.encode_range(range);
+        // In a keyspace, a range without an end gets the end of the keyspace.
         let has_end = range.end().is_some() || !end.is_empty();
         KeyRange::new(start, has_end.then(|| end.into()))
     }

@@ -64,7 +64,10 @@ pub(crate) struct Gauge(Arc<AtomicUsize>);
 
 /// A part of a [`Gauge`], which is subtracted when this is dropped.
 #[derive(Debug)]
-pub(crate) struct Counted(Gauge, usize);
+pub(crate) struct Counted {
+    gauge: Gauge,
+    amount: usize,
+}
 
 impl Gauge {
     pub(crate) fn count(&self) -> usize {
@@ -73,21 +76,26 @@ impl Gauge {
 
     pub(crate) fn add(&self, amount: usize) -> Counted {
         self.0.fetch_add(amount, Relaxed);
-        Counted(self.clone(), amount)
+        Counted {
+            gauge: self.clone(),
+            amount,
+        }
     }
 
     /// Adds one, unless the count has reached `limit`.
     pub(crate) fn try_increment(&self, limit: usize) -> Option<Counted> {
         let increment = |count| (count < limit).then(|| count + 1);
         self.0.fetch_update(Relaxed, Relaxed, increment).ok()?;
-        Some(Counted(self.clone(), 1))
+        Some(Counted {
+            gauge: self.clone(),
+            amount: 1,
+        })
     }
 }
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        let Counted(Gauge(count), amount) = self;
-        count.fetch_sub(*amount, Relaxed);
+        self.gauge.0.fetch_sub(self.amount, Relaxed);
     }
 }
 

@@ -12,6 +12,11 @@
 /// ```
 pub fn duration_warning(text: &str) -> Option<String> {
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    months_warning(&text).or_else(|| split_number_warning(&text))
+}
+
+/// Warns of the unit `M`, which means months and not minutes.
+fn months_warning(text: &str) -> Option<String> {
     let with_unit = |unit: &str| -> String {
         let parts = text.split_inclusive(|char: char| !char.is_alphabetic());
         let replace = |part: &str| match part.strip_prefix('M') {
@@ -22,15 +27,22 @@ pub fn duration_warning(text: &str) -> Option<String> {
     };
     let minutes = with_unit("m");
     let months = with_unit("months");
-    if minutes != text {
-        return Some(format!(
-            "`M` in `{text}` means months; write `{minutes}` for minutes, or `{months}`"
-        ));
+    if minutes == text {
+        return None;
     }
-    // A space before three digits separates thousands.
-    let mut words = text.split(' ').zip(text.split(' ').skip(1));
-    let (before, after) = words.find(|(before, after)| {
-        before.ends_with(|char: char| char.is_ascii_digit()) && ![0, 3].contains(&digits(after))
+    Some(format!(
+        "`M` in `{text}` means months; write `{minutes}` for minutes, or `{months}`"
+    ))
+}
+
+/// Warns of a space between two digits, which does not separate two numbers.
+fn split_number_warning(text: &str) -> Option<String> {
+    let mut word_pairs = text.split(' ').zip(text.split(' ').skip(1));
+    let (before, after) = word_pairs.find(|(before, after)| {
+        let digits_after = leading_digits(after);
+        let is_in_number = before.ends_with(|char: char| char.is_ascii_digit()) && digits_after > 0;
+        // A space before three digits separates thousands.
+        is_in_number && digits_after != 3
     })?;
     Some(format!(
         "`{before} {after}` means `{before}{after}`; give each number its unit, or remove the space"
@@ -50,6 +62,7 @@ pub(super) fn size_warning(text: &str) -> Option<String> {
         ));
     }
     let (whole, fraction) = number.trim_end().split_once('.')?;
+    // Eighths need three decimals, so they are taken to be meant as a fraction.
     let is_eighths = ["125", "375", "625", "875"].contains(&fraction);
     let may_be_thousands = (1..=3).contains(&whole.len()) && !whole.starts_with('0');
     (may_be_thousands && fraction.len() == 3 && !is_eighths).then(|| {
@@ -61,7 +74,7 @@ pub(super) fn size_warning(text: &str) -> Option<String> {
 }
 
 /// The number of digits with which a text begins.
-fn digits(text: &str) -> usize {
+fn leading_digits(text: &str) -> usize {
     text.bytes().take_while(u8::is_ascii_digit).count()
 }
 

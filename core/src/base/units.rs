@@ -73,7 +73,7 @@ impl Visitor<'_> for SizeVisitor {
 fn parse_size(text: &str) -> Option<u64> {
     let text = text.trim().to_ascii_lowercase();
     let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
-    let unit: u128 = match unit {
+    let unit_bytes: u128 = match unit {
         "" | "b" => 1,
         "k" | "kb" | "kib" => 1 << 10,
         "m" | "mb" | "mib" => 1 << 20,
@@ -84,12 +84,12 @@ fn parse_size(text: &str) -> Option<u64> {
     let number = number.trim_end().replace('_', "");
     let (whole, fraction) = number.split_once('.').unwrap_or((&number, ""));
     // Without a unit, `1.000` may mean a thousand.
-    if unit == 1 && !fraction.is_empty() {
+    if unit_bytes == 1 && !fraction.is_empty() {
         return None;
     }
     let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
     let scale = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
-    (digits.checked_mul(unit)? / scale).try_into().ok()
+    (digits.checked_mul(unit_bytes)? / scale).try_into().ok()
 }
 
 /// Deserializes a `Duration` or an `Option<Duration>` from a text such as `"1m 30s"`.
@@ -147,6 +147,7 @@ impl Visitor<'_> for DurationVisitor {
             log(duration_warning(text));
             return Ok(duration);
         }
+        // If the text is valid in lowercase, `parse_duration` has refused an ambiguous `M`.
         Err(match humantime::parse_duration(&text.to_lowercase()) {
             Ok(_) => E::invalid_value(
                 Unexpected::Str(text),
@@ -161,9 +162,9 @@ impl Visitor<'_> for DurationVisitor {
 /// panics for some of these.
 fn overflows(mut text: &str) -> bool {
     let mut sum = Some(Duration::ZERO);
-    while let Some(unit) = text.find(char::is_alphabetic) {
-        let unit_len = text[unit..].find(|c: char| !c.is_alphabetic());
-        let (part, rest) = text.split_at(unit_len.map_or(text.len(), |len| unit + len));
+    while let Some(unit_start) = text.find(char::is_alphabetic) {
+        let unit_len = text[unit_start..].find(|c: char| !c.is_alphabetic());
+        let (part, rest) = text.split_at(unit_len.map_or(text.len(), |len| unit_start + len));
         let time = humantime::parse_duration(part).unwrap_or_default();
         sum = sum.and_then(|sum| sum.checked_add(time));
         text = rest;

@@ -38,13 +38,14 @@ impl Call<'_> {
         boxed(async move {
             let io = self.io;
             let now = self.now();
-            let left = self.retry_time_left(kind, &cause, now);
-            if left == Some(Duration::ZERO) {
+            let time_left = self.retry_time_left(kind, &cause, now);
+            if time_left == Some(Duration::ZERO) {
                 return Err(self.backoff.give_up(kind, cause, now));
             }
 
-            let cap = earliest(cap, left);
+            let cap = earliest(cap, time_left);
             io.expect_wait(is_lock_wait(kind));
+            // `next` consumes the cause, so these are read from it first.
             let (region, store) = cause.region_and_store();
             let awaited = awaited_services(kind, &cause);
             let random = self.call_options.random();
@@ -53,11 +54,12 @@ impl Call<'_> {
             self.report_backoff(kind, delay, region, store);
 
             let timer = self.timer();
-            let end = self.sleep(kind, awaited, now, delay).await;
+            let woke_at = self.sleep(kind, awaited, now, delay).await;
             timer.stop(self, |pause| Measure::Backoff { kind, pause });
-            self.backoff.slept(kind, end.since(now));
-            if end < now + delay {
-                self.backoff.on_ended_early(kind, now + delay);
+            self.backoff.slept(kind, woke_at.since(now));
+            let planned_end = now + delay;
+            if woke_at < planned_end {
+                self.backoff.on_ended_early(kind, planned_end);
             }
             if self.backoff.is_past_deadline(io.now()) {
                 return Err(self.deadline_exceeded(Why::Backoff(kind), None));
@@ -103,6 +105,7 @@ impl Call<'_> {
         let why = Why::Backoff(kind);
         if !awaited.is_empty() && !delay.is_zero() {
             // After an early retry has failed, only a newer recovery ends the next backoff early.
+            // `scheduled_end` is read first, because `schedule` moves it to this backoff.
             let attempted_at = self.backoff.scheduled_end().max(self.io.began());
             let earliest_end = self.backoff.schedule(now, delay);
             let recoveries = self.call_options.recoveries();

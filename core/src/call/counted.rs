@@ -55,11 +55,13 @@ pub(crate) fn counted_stream<T: 'static>(
     open: impl FnOnce(Arc<Io<'static>>) -> BoxStream<'static, Result<T>>,
 ) -> BoxStream<'static, Result<T>> {
     let io = Arc::new(Io::owned(driver, label));
+    // The returned guard is not kept, so an open stream does not count as a pending call.
     call_options.apply_to(&io);
     let mut items = open(io.clone());
     let counted = stream::poll_fn(move |cx| {
         let polled = items.poll_next_unpin(cx);
-        // The consumer decides how long the stream lasts.
+        // The consumer decides how long the stream lasts, so metrics do not count a timeout if a
+        // long stream is dropped.
         io.expect_wait(true);
         match &polled {
             Poll::Pending | Poll::Ready(Some(Ok(_))) => {}
@@ -73,7 +75,7 @@ pub(crate) fn counted_stream<T: 'static>(
 
 impl CallOptions {
     /// Applies the options to a call that begins. The call is [pending](Self::enter) until the
-    /// result is dropped.
+    /// returned guard is dropped.
     pub(crate) fn apply_to(&self, io: &Io<'_>) -> Option<Counted> {
         self.mark_internal(io);
         if self.is_step {

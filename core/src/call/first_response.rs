@@ -33,6 +33,12 @@ impl fmt::Debug for StreamRest {
     }
 }
 
+/// A stream whose first response has arrived.
+struct StartedStream {
+    first: Response,
+    rest: ResponseStream,
+}
+
 impl Call<'_> {
     /// Opens the stream of a coprocessor request, and waits for its first response until the
     /// request's deadline. A stream without responses gives an empty one.
@@ -40,27 +46,32 @@ impl Call<'_> {
         &mut self,
         rpc: Rpc<'_>,
     ) -> Result<Response, TransportError> {
-        let rest = self.call_options.stream_rest.as_deref();
+        let stream_rest = self.call_options.stream_rest.as_deref();
         // Closes the stream of the previous attempt.
-        drop(rest.and_then(StreamRest::take));
+        drop(stream_rest.and_then(StreamRest::take));
         let received = self.open_and_receive(rpc).await;
         self.ended_at = self.now();
-        let Some((first, responses)) = received? else {
+        let Some(StartedStream { first, rest }) = received? else {
             return Ok(Response::CoprocessorStream(Default::default()));
         };
-        if let Some(rest) = rest {
-            rest.set(responses);
+        if let Some(stream_rest) = stream_rest {
+            stream_rest.set(rest);
         }
         Ok(first)
     }
 
+    /// Opens the stream, and receives its first response. `None` if it ends without any.
     async fn open_and_receive(
         &mut self,
         rpc: Rpc<'_>,
-    ) -> Result<Option<(Response, ResponseStream)>, TransportError> {
+    ) -> Result<Option<StartedStream>, TransportError> {
         let mut responses = self.open(rpc).await?;
         match until(self.io, Some(rpc.deadline), Why::Response, responses.next()).await {
-            Ok(first) => Ok(first.transpose()?.map(|first| (first, responses))),
+            Ok(None) => Ok(None),
+            Ok(Some(first)) => Ok(Some(StartedStream {
+                first: first?,
+                rest: responses,
+            })),
             Err(Error::Closed) => Err(TransportError::Closed { sent: true }),
             Err(_) => Err(TransportError::Deadline {
                 address: rpc.via.unwrap_or(rpc.to).address().clone(),

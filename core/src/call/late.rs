@@ -7,7 +7,7 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,7 +28,7 @@ const OPEN_MAX: usize = 256;
 pub(crate) struct LateRequests {
     /// The time for which a request is kept open. After the lock TTL, its lock would be expired on
     /// arrival.
-    limit: Duration,
+    keep_open_for: Duration,
     /// Counts the late requests of the whole client.
     open_in_client: Gauge,
     requests: Mutex<Vec<LateRequest>>,
@@ -43,57 +43,60 @@ struct LateRequest {
 /// Keeps a request open that is still in flight when its attempt times out, or when its task is
 /// stopped.
 struct KeepOpen<'a, 'io> {
-    late: &'a LateRequests,
+    late_requests: &'a LateRequests,
     request: &'a PessimisticLockRequest,
     sending: Perform<'a, 'io>,
 }
 
 impl Drop for KeepOpen<'_, '_> {
     fn drop(&mut self) {
-        self.late.keep(&mut self.sending, self.request);
+        self.late_requests.keep(&mut self.sending, self.request);
     }
 }
 
 impl LateRequests {
-    pub(crate) fn new(limit: Duration, open_in_client: Gauge) -> Self {
+    pub(crate) fn new(keep_open_for: Duration, open_in_client: Gauge) -> Self {
         LateRequests {
-            limit,
+            keep_open_for,
             open_in_client,
             requests: Mutex::default(),
         }
     }
 
     /// Sends `rpc`, which carries `request`, and waits for the reply until its deadline. Sets
-    /// `sent` if the request may have left the process.
+    /// `has_sent` if the request may have left the process.
     pub(super) async fn send(
         &self,
         io: &Io<'_>,
         rpc: Rpc<'_>,
         request: &PessimisticLockRequest,
-        sent: &mut bool,
-        retries: &Backoffer,
+        has_sent: &mut bool,
+        backoff: &Backoffer,
         reroute: Option<&dyn Reroute>,
     ) -> Option<Reply> {
         // The driver gets a later deadline, so that the request can outlive its attempt.
-        let deadline = rpc.deadline.max(io.now() + self.limit);
+        let deadline = rpc.deadline.max(io.now() + self.keep_open_for);
         let sending = io.perform(Action::Send(Rpc { deadline, ..rpc }));
         let sending = sending.rerouted_by(reroute);
-        let mut open = KeepOpen {
-            late: self,
+        let mut guard = KeepOpen {
+            late_requests: self,
             request,
-            sending: sending.noting_sent(Some(sent)).watched(retries),
+            sending: sending.noting_sent(Some(has_sent)).watched(backoff),
         };
         if deadline == rpc.deadline {
-            return (&mut open.sending).await;
+            // The driver has the deadline of the attempt, so no timer is needed here.
+            return (&mut guard.sending).await;
         }
-        match until(io, Some(rpc.deadline), Why::Response, &mut open.sending).await {
+        match until(io, Some(rpc.deadline), Why::Response, &mut guard.sending).await {
             Ok(reply) => return reply,
             Err(Error::Closed) => {
                 return Some(Reply::Response(Err(TransportError::Closed { sent: true })));
             }
             Err(_) => {}
         }
-        let sent = !open.sending.withdraw();
+
+        // The attempt has timed out. A queued request is withdrawn; `guard` keeps a sent one open.
+        let sent = !guard.sending.withdraw();
         let address = rpc.via.unwrap_or(rpc.to).address().clone();
         Some(Reply::Response(Err(TransportError::Deadline {
             address,
@@ -101,9 +104,11 @@ impl LateRequests {
         })))
     }
 
-    /// Keeps a request open whose sender no longer waits for it.
+    /// Keeps a request open whose sender no longer waits for it, if it is in flight and the client
+    /// has fewer than [`OPEN_MAX`] open requests. A request that is still queued is withdrawn.
     pub(super) fn keep(&self, sending: &mut Perform<'_, '_>, request: &PessimisticLockRequest) {
-        if sending.withdraw() {
+        let is_withdrawn = sending.withdraw();
+        if is_withdrawn {
             return;
         }
         if !sending.is_in_flight() || self.open_in_client.count() >= OPEN_MAX {
@@ -126,34 +131,39 @@ impl LateRequests {
     pub(crate) fn take(&self) -> Option<LateRequests> {
         let requests = std::mem::take(&mut *self.requests.lock());
         (!requests.is_empty()).then(|| LateRequests {
-            limit: self.limit,
+            keep_open_for: self.keep_open_for,
             open_in_client: self.open_in_client.clone(),
             requests: Mutex::new(requests),
         })
     }
 
-    /// Waits until requests have ended. Returns the keys of those that got a response, with their
-    /// keyspace prefix; `None` if no request is left.
+    /// Waits until at least one request has ended. Returns the keys of those that got a response,
+    /// with their keyspace prefix; `None` if no request is open.
     pub(crate) async fn next(&self) -> Option<Vec<Bytes>> {
-        poll_fn(|cx| {
-            let mut requests = self.requests.lock();
-            let mut keys = Vec::new();
-            let open = requests.len();
-            requests.retain_mut(|request| {
-                let reply = request.reply.poll(cx);
-                if matches!(reply, Poll::Ready(Some(Reply::Response(Ok(_))))) {
-                    keys.append(&mut request.keys);
-                }
-                reply.is_pending()
-            });
-            if open == 0 {
-                Poll::Ready(None)
-            } else if requests.len() < open {
-                Poll::Ready(Some(keys))
-            } else {
-                Poll::Pending
+        poll_fn(|cx| self.poll_ended(cx)).await
+    }
+
+    /// Polls every open request, and removes those that have ended.
+    fn poll_ended(&self, cx: &mut Context<'_>) -> Poll<Option<Vec<Bytes>>> {
+        let mut requests = self.requests.lock();
+        if requests.is_empty() {
+            return Poll::Ready(None);
+        }
+
+        let open_before = requests.len();
+        let mut keys = Vec::new();
+        requests.retain_mut(|request| match request.reply.poll(cx) {
+            Poll::Pending => true,
+            Poll::Ready(Some(Reply::Response(Ok(_)))) => {
+                keys.append(&mut request.keys);
+                false
             }
-        })
-        .await
+            Poll::Ready(_) => false,
+        });
+        if requests.len() < open_before {
+            Poll::Ready(Some(keys))
+        } else {
+            Poll::Pending
+        }
     }
 }

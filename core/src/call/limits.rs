@@ -103,35 +103,40 @@ impl Call<'_> {
     ) -> Result<T> {
         let began = self.now();
         let deadline = self.end_of_wait(waiting_for);
-        let mut end = deadline;
-        let mut failure = None;
+        // Moves before the deadline if the backoff budget ends first.
+        let mut wait_end = deadline;
+        let mut last_failure = None;
         loop {
             let joined_at = self.now();
-            let (work, cause) = join();
-            let gave_up = match until(self.io, end, waiting_for, work).await {
-                Ok(Err(Error::Unavailable(gave_up))) if !gave_up.waited.is_zero() => gave_up,
+            let (work, timeout_cause) = join();
+            let failure = match until(self.io, wait_end, waiting_for, work).await {
+                // Work that gave up without a backoff is not joined again, since nothing would
+                // delay the next attempt.
+                Ok(Err(Error::Unavailable(failure))) if !failure.waited.is_zero() => failure,
                 Err(Error::DeadlineExceeded(_)) => {
-                    let is_long = self.now().since(began) >= LONG_WAIT;
-                    let last = (is_long || self.backoff.last_cause().is_none()).then(cause);
-                    return Err(match failure {
-                        // The backoff budget has ended the wait, not the deadline.
-                        Some(failure) if end != deadline => failure,
-                        _ => self.deadline_exceeded(waiting_for, last),
-                    });
+                    let is_long_wait = self.now().since(began) >= LONG_WAIT;
+                    let reports_wait = is_long_wait || self.backoff.last_cause().is_none();
+                    let cause = reports_wait.then(timeout_cause);
+                    let is_budget_used_up = wait_end != deadline;
+                    if is_budget_used_up && let Some(failure) = last_failure {
+                        return Err(failure);
+                    }
+                    return Err(self.deadline_exceeded(waiting_for, cause));
                 }
                 ended => return ended?,
             };
 
             let now = self.now();
-            let kind = gave_up.reason;
-            self.backoff.remember(gave_up.last.clone(), now);
+            let kind = failure.reason;
+            self.backoff.remember(failure.last.clone(), now);
             self.backoff.slept(kind, now.since(joined_at));
             self.backoff.has_budget = self.uses_default_limits(kind);
             if !self.may_back_off() || self.backoff.is_exhausted(kind) {
-                return Err(Error::Unavailable(gave_up));
+                return Err(Error::Unavailable(failure));
             }
-            end = earliest(deadline, self.backoff.budget_left().map(|left| now + left));
-            failure = Some(Error::Unavailable(gave_up));
+            let budget_end = self.backoff.budget_left().map(|budget| now + budget);
+            wait_end = earliest(deadline, budget_end);
+            last_failure = Some(Error::Unavailable(failure));
         }
     }
 

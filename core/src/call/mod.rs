@@ -2,7 +2,7 @@
 //!
 //! | file | holds |
 //! |---|---|
-//! | `mod` | [`Call`], which sends every request |
+//! | `mod` | [`Call`], which sends its requests |
 //! | `back_off` | its backoffs |
 //! | `options` | [`CallOptions`]: a new option of calls goes here |
 //! | `limits` | the limits that end a call, and its waits for shared work |
@@ -83,8 +83,8 @@ pub(crate) struct Call<'a> {
     pub(crate) row_limit: RowLimit,
     /// The number of rows that the last such request was for.
     pub(crate) rows_requested: u32,
-    /// Takes the lock requests that time out.
-    late: Option<&'a LateRequests>,
+    /// Keeps the lock requests open that time out.
+    late_requests: Option<&'a LateRequests>,
     /// Dropped when the call ends.
     guard: Option<Box<dyn Send + Sync>>,
 }
@@ -115,7 +115,7 @@ impl<'a> Call<'a> {
             last_store: None,
             row_limit: RowLimit::NONE,
             rows_requested: 0,
-            late: None,
+            late_requests: None,
             guard: None,
         }
     }
@@ -142,9 +142,9 @@ impl<'a> Call<'a> {
         self
     }
 
-    /// Keeps the call's lock requests open in `late` when they time out.
-    pub(crate) fn with_late_requests(mut self, late: &'a LateRequests) -> Self {
-        self.late = Some(late);
+    /// Keeps the call's lock requests open in `requests` when they time out.
+    pub(crate) fn with_late_requests(mut self, requests: &'a LateRequests) -> Self {
+        self.late_requests = Some(requests);
         self
     }
 
@@ -263,11 +263,12 @@ impl<'a> Call<'a> {
         self.backoff.count_attempt();
     }
 
-    /// Sends a request once. All requests are sent here: those to regions, to stores and to PD.
+    /// Sends a request once, to a region, a store or PD. For a stream of responses, see
+    /// [`open`](Self::open); for a timestamp, see [`timestamp`](Self::timestamp).
     ///
     /// # Errors
     ///
-    /// There was no response, or it could not be decoded.
+    /// An interceptor refused the request, there was no response, or it could not be decoded.
     pub(crate) fn send(
         &mut self,
         rpc: Rpc<'_>,
@@ -307,19 +308,22 @@ impl<'a> Call<'a> {
         'a: 'r,
     {
         let io: &'r Io<'r> = self.io;
-        let sent = &mut self.has_sent_locks;
-        let retries = &self.backoff;
-        let sent = match (self.late, rpc.command) {
-            (Some(late), Command::PessimisticLock(lock)) => {
-                return Either::Left(boxed(late.send(io, rpc, lock, sent, retries, reroute)));
-            }
-            (_, Command::PessimisticLock(_) | Command::Prewrite(_) | Command::Flush(_)) => {
-                Some(sent)
-            }
-            _ => None,
-        };
+        let backoff = &self.backoff;
+        let has_sent_locks = &mut self.has_sent_locks;
+        if let Command::PessimisticLock(request) = rpc.command
+            && let Some(late_requests) = self.late_requests
+        {
+            let sending = late_requests.send(io, rpc, request, has_sent_locks, backoff, reroute);
+            return Either::Left(boxed(sending));
+        }
+
+        let takes_locks = matches!(
+            rpc.command,
+            Command::PessimisticLock(_) | Command::Prewrite(_) | Command::Flush(_)
+        );
+        let sent_flag = takes_locks.then_some(has_sent_locks);
         let sending = io.perform(Action::Send(rpc)).rerouted_by(reroute);
-        Either::Right(sending.noting_sent(sent).watched(retries))
+        Either::Right(sending.noting_sent(sent_flag).watched(backoff))
     }
 
     /// Starts an action, during which the call is reported if it becomes slow.
@@ -336,16 +340,11 @@ impl<'a> Call<'a> {
     ) -> Result<Response, TransportError> {
         self.ended_at = self.now();
         if self.io.is_slow(self.ended_at) {
-            let region = rpc.region();
-            let store = rpc.to.store_id();
-            let cause = match &reply {
-                Some(Reply::Response(Err(error))) => Some(error.clone().at(store)),
-                _ => None,
-            };
-            self.report_slow(region, store, queued(reply.as_ref()), cause);
+            self.report_slow(Some(rpc), reply.as_ref());
         }
         let response = self.io.response(rpc, reply, self.decoding);
-        // A lock request waits in TiKV, and may be repeated without a backoff.
+        // A lock request waits in TiKV, and may be repeated without a backoff. So the response, and
+        // not a backoff, has to mark the call as waiting for another transaction.
         if let Ok(Response::PessimisticLock(locked)) = &response {
             self.io.expect_wait(!locked.errors.is_empty());
         }
@@ -400,7 +399,8 @@ impl<'a> Call<'a> {
             let forwarded = Action::ForwardedTimestamp { request, via };
             reply = boxed(self.watched(forwarded)).await;
         }
-        // A driver that can't forward drops the responder.
+        // The request is sent directly if there is no member to forward it, or if the driver can't
+        // forward. Such a driver drops the responder, so there is no reply.
         if !matches!(reply, Some(Reply::Timestamp(_))) {
             drop(reply);
             let sending = self.watched(Action::Timestamp(request));
@@ -410,7 +410,7 @@ impl<'a> Call<'a> {
         timer.stop(self, Measure::Timestamp);
         self.ended_at = self.now();
         if self.io.is_slow(self.ended_at) {
-            self.report_slow(None, None, Duration::ZERO, None);
+            self.report_slow(None, None);
         }
         granted
     }
@@ -418,24 +418,27 @@ impl<'a> Call<'a> {
     /// Reports this call if it is slow after a wait for something other than its own request.
     pub(crate) fn report_if_slow(&self) {
         if self.io.is_slow(self.now()) {
-            self.report_slow(None, None, Duration::ZERO, None);
+            self.report_slow(None, None);
         }
     }
 
-    fn report_slow(
-        &self,
-        region: Option<u64>,
-        store: Option<u64>,
-        queued: Duration,
-        cause: Option<Error>,
-    ) {
+    /// Reports this call as slow, with the request that has just ended and its reply, if any.
+    fn report_slow(&self, rpc: Option<&Rpc<'_>>, reply: Option<&Reply>) {
+        let region = rpc.and_then(|rpc| rpc.region());
+        let store = rpc.and_then(|rpc| rpc.to.store_id());
+        let cause = match reply {
+            Some(Reply::Response(Err(error))) => Some(error.clone().at(store)),
+            _ => None,
+        };
+        let target = (region, store);
+        let queued = queue_time(reply);
         self.io
-            .report_slow_wait(&self.backoff, (region, store), queued, cause.as_ref());
+            .report_slow_wait(&self.backoff, target, queued, cause.as_ref());
     }
 }
 
 /// The time for which a request was queued in this process.
-fn queued(reply: Option<&Reply>) -> Duration {
+fn queue_time(reply: Option<&Reply>) -> Duration {
     match reply {
         Some(Reply::Response(Ok(received))) => received.queued,
         _ => Duration::ZERO,

@@ -112,6 +112,12 @@ impl SharedDeadline {
     pub(crate) fn lift(&self) {
         self.is_lifted.store(true, Ordering::Relaxed);
     }
+
+    /// The deadline; `None` once it is lifted.
+    fn get(&self) -> Option<Instant> {
+        let is_lifted = self.is_lifted.load(Ordering::Relaxed);
+        (!is_lifted).then_some(self.until)
+    }
 }
 
 impl CallOptions {
@@ -153,11 +159,10 @@ impl CallOptions {
 
     /// The deadline of a call that begins at `now`.
     pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
-        let own = self.timeout.map(|timeout| now + timeout);
-        let transact = self.transact.as_deref();
-        let transact = transact.filter(|it| !it.is_lifted.load(Ordering::Relaxed));
-        let limits = own.into_iter().chain(self.until);
-        limits.chain(transact.map(|it| it.until)).min()
+        let timeout_end = self.timeout.map(|timeout| now + timeout);
+        let transact_end = self.transact.as_deref().and_then(SharedDeadline::get);
+        let ends = timeout_end.into_iter().chain(self.until);
+        ends.chain(transact_end).min()
     }
 
     /// The deadline of a wait for other work that a call begins now.
@@ -176,7 +181,8 @@ impl CallOptions {
         })
     }
 
-    /// Counts a call of the application as pending until the result is dropped.
+    /// Counts a call of the application as pending in its `transact` call, if there is one, until
+    /// the returned guard is dropped.
     pub(crate) fn enter(&self) -> Option<Counted> {
         self.transact.as_ref().map(|it| it.pending.add(1))
     }
@@ -247,13 +253,11 @@ impl CallOptions {
 
     /// Changes the context of requests to stores.
     pub(crate) fn set_context(&mut self, change: impl FnOnce(&mut kvrpcpb::Context)) {
-        // Cannot fail: this function encoded it.
+        // Cannot fail: only `new` and this function write these bytes, and both encode a context.
         let mut context = kvrpcpb::Context::decode(self.context.clone()).unwrap_or_default();
         change(&mut context);
-        let group = &context.resource_control_context;
-        let group = group
-            .as_ref()
-            .filter(|it| !it.resource_group_name.is_empty());
+        let control = context.resource_control_context.as_ref();
+        let group = control.filter(|it| !it.resource_group_name.is_empty());
         self.resource_group = group.cloned().map(Arc::new);
         self.context = context.encode_to_vec().into();
     }

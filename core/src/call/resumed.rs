@@ -41,7 +41,8 @@ impl ResumedRequest<'_> {
     /// Waits for the response until the request's deadline.
     pub(crate) async fn response(&mut self) -> Result<Response, TransportError> {
         let io = self.call.io;
-        // The driver has a later deadline for a lock request.
+        // The deadline is checked here, because the driver may have a later one for a lock request:
+        // see `LateRequests::send`.
         let reply = until(
             io,
             Some(self.rpc.deadline),
@@ -74,10 +75,10 @@ impl ResumedRequest<'_> {
 
 impl Drop for ResumedRequest<'_> {
     fn drop(&mut self) {
-        if let Some(late) = self.call.late
+        if let Some(late_requests) = self.call.late_requests
             && let Command::PessimisticLock(request) = self.rpc.command
         {
-            late.keep(&mut self.sending, request);
+            late_requests.keep(&mut self.sending, request);
         }
     }
 }

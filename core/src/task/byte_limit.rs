@@ -45,15 +45,12 @@ impl ByteLimit {
     /// Takes the bytes, or joins the queue.
     pub(crate) fn enter(&self, bytes: usize) -> BytePermit<'_> {
         let mut state = self.state.lock();
-        let number = (state.used >= self.max).then_some(state.next_number);
-        match number {
-            Some(number) => {
-                state.next_number += 1;
-                let waker = Waker::noop().clone();
-                state.waiting.insert(number, ByteWaiter { bytes, waker });
-            }
-            None => state.used += bytes,
-        }
+        let number = if state.used < self.max {
+            state.used += bytes;
+            None
+        } else {
+            Some(state.enqueue(bytes))
+        };
         BytePermit {
             limit: self,
             bytes,
@@ -62,7 +59,20 @@ impl ByteLimit {
     }
 }
 
+impl ByteUsers {
+    /// Adds a waiter at the end of the queue, and returns its number.
+    fn enqueue(&mut self, bytes: usize) -> u64 {
+        let number = self.next_number;
+        self.next_number += 1;
+        // `BytePermit::wait` sets the real waker.
+        let waker = Waker::noop().clone();
+        self.waiting.insert(number, ByteWaiter { bytes, waker });
+        number
+    }
+}
+
 impl BytePermit<'_> {
+    /// Waits until the permit is admitted, which removes it from the queue.
     pub(crate) async fn wait(&self) {
         poll_fn(|cx| {
             let waiting = &mut self.limit.state.lock().waiting;
@@ -79,9 +89,15 @@ impl BytePermit<'_> {
 impl Drop for BytePermit<'_> {
     fn drop(&mut self) {
         let mut state = self.limit.state.lock();
-        let mut admitted = Vec::new();
-        match self.number.and_then(|number| state.waiting.remove(&number)) {
-            Some(own) => admitted.push(own.waker),
+        let mut wakers = Vec::new();
+        let own_waiter = match self.number {
+            Some(number) => state.waiting.remove(&number),
+            None => None,
+        };
+        match own_waiter {
+            // A permit that still waits has taken no bytes. Its waker is consumed with the others,
+            // outside of the lock.
+            Some(waiter) => wakers.push(waiter.waker),
             None => state.used -= self.bytes,
         }
 
@@ -90,10 +106,10 @@ impl Drop for BytePermit<'_> {
             && let Some((_, ByteWaiter { bytes, waker })) = state.waiting.pop_first()
         {
             state.used += bytes;
-            admitted.push(waker);
+            wakers.push(waker);
         }
         drop(state);
-        admitted.into_iter().for_each(Waker::wake);
+        wakers.into_iter().for_each(Waker::wake);
     }
 }
 

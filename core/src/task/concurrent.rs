@@ -2,8 +2,8 @@
 //!
 //! The compiler makes a copy of `FuturesUnordered`, about 170 functions, for each type of future in
 //! it, and `join_all` and `buffer_unordered` contain one. The functions here box the futures and
-//! pass their outputs aside, so that all callers share one copy. Each future costs one or two
-//! more allocations.
+//! store their outputs outside of the set, so that all callers share one copy. Each future costs
+//! one or two more allocations.
 
 use std::convert::Infallible;
 use std::pin::Pin;

@@ -14,7 +14,7 @@ use crate::base::{Key, Mutex, MutexGuard};
 #[derive(Default)]
 pub(crate) struct KeyQueues {
     /// The number of the next permit.
-    next: AtomicU64,
+    next_number: AtomicU64,
     queues: Mutex<BTreeMap<Key, VecDeque<QueueEntry>>>,
 }
 
@@ -39,7 +39,7 @@ impl KeyQueues {
     pub(crate) fn enter(self: &Arc<Self>, key: Key) -> QueuePermit {
         let mut queues = self.lock();
         let queue = queues.entry(key.clone()).or_default();
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let waker = None;
         queue.push_back(QueueEntry { number, waker });
         QueuePermit {
@@ -49,6 +49,7 @@ impl KeyQueues {
         }
     }
 
+    /// Removes an entry from the queue of `key`, and wakes the permit that is then at its head.
     fn leave(&self, key: &Key, number: u64) {
         let mut queues = self.lock();
         let Some(queue) = queues.get_mut(key) else {
@@ -57,12 +58,12 @@ impl KeyQueues {
         if let Some(index) = find(queue, number) {
             queue.remove(index);
         }
-        let next = queue.front_mut().and_then(|head| head.waker.take());
+        let head_waker = queue.front_mut().and_then(|head| head.waker.take());
         if queue.is_empty() {
             queues.remove(key);
         }
         drop(queues);
-        if let Some(waker) = next {
+        if let Some(waker) = head_waker {
             waker.wake();
         }
     }

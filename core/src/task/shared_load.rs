@@ -5,12 +5,13 @@
 //! loads is limited. A load is dropped at any await, so a write must be safe to leave half done.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{AbortHandle, Abortable, Either, select};
+use futures_util::future::{AbortHandle, AbortRegistration, Abortable, Either, select};
 
 use super::singleflight::{Dropped, Flight};
 use crate::base::{Error, LastCause, Mutex, ProtocolConfig, Why};
@@ -44,6 +45,13 @@ struct Load<V> {
     last_cause: LastCause,
     waiters: usize,
     is_past_grace: bool,
+}
+
+/// A load to which a waiter has been added.
+struct JoinedLoad<V> {
+    outcome: LoadResult<V>,
+    /// `Some` if the load is new, so that the waiter has to start its task.
+    registration: Option<AbortRegistration>,
 }
 
 impl<K, V> Loads<K, V>
@@ -93,28 +101,10 @@ where
         F: FnOnce(Arc<Io<'static>>) -> Fut + Send + 'static,
         Fut: Future<Output = V> + Send + 'static,
     {
-        let mut registration = None;
-        let outcome = {
-            let table = &mut *self.table.lock();
-            let load = table.running.entry(key.clone()).or_insert_with(|| {
-                let (abort, new) = AbortHandle::new_pair();
-                registration = Some(new);
-                table.unattended += 1;
-                Load {
-                    outcome: Arc::default(),
-                    abort,
-                    last_cause: LastCause::default(),
-                    waiters: 0,
-                    is_past_grace: false,
-                }
-            });
-            if load.waiters == 0 {
-                table.unattended -= 1;
-            }
-            load.waiters += 1;
-            load.outcome.clone()
-        };
-
+        let JoinedLoad {
+            outcome,
+            registration,
+        } = self.add_waiter(&key);
         let handle = |key| LoadHandle {
             loads: self.clone(),
             key,
@@ -137,8 +127,42 @@ where
             handle: handle(key),
         };
         async move {
+            // Moves the whole waiter into the future, which drops it at its end.
             let waiter = waiter;
             waiter.handle.outcome.wait().await?.ok_or(Dropped)
+        }
+    }
+
+    /// Counts one more waiter of the load of `key`, and adds the load to the table if it is new.
+    fn add_waiter(&self, key: &K) -> JoinedLoad<V> {
+        let mut guard = self.table.lock();
+        let table = &mut *guard;
+        match table.running.entry(key.clone()) {
+            Entry::Occupied(entry) => {
+                let load = entry.into_mut();
+                if load.waiters == 0 {
+                    table.unattended -= 1;
+                }
+                load.waiters += 1;
+                JoinedLoad {
+                    outcome: load.outcome.clone(),
+                    registration: None,
+                }
+            }
+            Entry::Vacant(entry) => {
+                let (abort, registration) = AbortHandle::new_pair();
+                let load = entry.insert(Load {
+                    outcome: Arc::default(),
+                    abort,
+                    last_cause: LastCause::default(),
+                    waiters: 1,
+                    is_past_grace: false,
+                });
+                JoinedLoad {
+                    outcome: load.outcome.clone(),
+                    registration: Some(registration),
+                }
+            }
         }
     }
 }
@@ -167,10 +191,13 @@ impl<K: Ord, V> LoadHandle<K, V> {
         let Some(load) = load.filter(|load| Arc::ptr_eq(&load.outcome, &self.outcome)) else {
             return;
         };
+        // The load is left out of `unattended` during the change, and counted again if it goes on
+        // without a waiter.
         if load.waiters == 0 {
             table.unattended -= 1;
         }
-        let is_done = change(load) == LoadProgress::Done;
+        let progress = change(load);
+        let is_done = progress == LoadProgress::Done;
         let may_be_unattended = !load.is_past_grace && table.unattended < self.loads.unattended_max;
         if !is_done && (load.waiters > 0 || may_be_unattended) {
             if load.waiters == 0 {
@@ -194,6 +221,7 @@ struct RunningLoad<K: Ord, V> {
 }
 
 impl<K: Ord, V> RunningLoad<K, V> {
+    /// Runs `work`, and marks the load when its grace period is over.
     async fn run<Fut: Future<Output = V>>(
         &self,
         io: Io<'static>,
@@ -207,6 +235,7 @@ impl<K: Ord, V> RunningLoad<K, V> {
                 load.is_past_grace = true;
                 LoadProgress::Running
             });
+            // Only the work completes the `select`; `update` aborts a load without waiters.
             pending().await
         };
         match select(pin!(work(io.clone())), pin!(grace)).await {

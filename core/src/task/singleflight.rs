@@ -60,7 +60,7 @@ where
         F: FnOnce(Io<'static>) -> Fut + Send + 'static,
         Fut: Future<Output = V> + Send + 'static,
     {
-        let (flight, is_new) = self.enter(&key);
+        let JoinedFlight { flight, is_new } = self.find_or_insert(&key);
         if is_new {
             let entry = FlightEntry {
                 flights: self.clone(),
@@ -77,18 +77,29 @@ where
         async move { flight.wait().await }
     }
 
-    /// Returns the flight of `key`, and whether this call has created it.
-    fn enter(&self, key: &K) -> (Arc<Flight<V>>, bool) {
+    /// Returns the flight of `key`, after adding it to the table if it is not in flight.
+    fn find_or_insert(&self, key: &K) -> JoinedFlight<V> {
         let mut running = self.running.lock();
-        match running.get(key) {
-            Some(flight) => (flight.clone(), false),
-            None => {
-                let flight = Arc::new(Flight::default());
-                running.insert(key.clone(), flight.clone());
-                (flight, true)
-            }
+        if let Some(flight) = running.get(key) {
+            return JoinedFlight {
+                flight: flight.clone(),
+                is_new: false,
+            };
+        }
+        let flight = Arc::new(Flight::default());
+        running.insert(key.clone(), flight.clone());
+        JoinedFlight {
+            flight,
+            is_new: true,
         }
     }
+}
+
+/// The flight that a caller waits for.
+struct JoinedFlight<V> {
+    flight: Arc<Flight<V>>,
+    /// Whether this caller has created the flight, and so has to start its work.
+    is_new: bool,
 }
 
 /// Work that is done once, and its result.
@@ -111,10 +122,11 @@ struct Wakers {
 
 impl Wakers {
     fn allocate_slot(&mut self) -> usize {
-        self.free.pop().unwrap_or_else(|| {
-            self.slots.push(None);
-            self.slots.len() - 1
-        })
+        if let Some(slot) = self.free.pop() {
+            return slot;
+        }
+        self.slots.push(None);
+        self.slots.len() - 1
     }
 }
 
@@ -134,8 +146,8 @@ impl<V: Clone> FlightWaiter<'_, V> {
             FlightState::Running(wakers) => {
                 let slot = *self.slot.get_or_insert_with(|| wakers.allocate_slot());
                 match &mut wakers.slots[slot] {
-                    Some(known) => known.clone_from(waker),
-                    free => *free = Some(waker.clone()),
+                    Some(registered) => registered.clone_from(waker),
+                    empty => *empty = Some(waker.clone()),
                 }
                 Poll::Pending
             }
@@ -176,6 +188,7 @@ impl<V: Clone + Send + 'static> Flight<V> {
             flight: self.clone(),
         };
         io.spawn(label, move |io| async move {
+            // Moves the whole guard into the task, so that the flight ends if the task is dropped.
             let guard = guard;
             let result = work(io.awaited()).await;
             guard.flight.end(Ok(result));

@@ -101,11 +101,11 @@ pub(crate) async fn until<F: Future>(
 ///
 /// [`Error::Closed`] if the driver was closed, which ends every sleep.
 pub(crate) async fn sleep(io: &Io<'_>, time: Duration, why: Why) -> Result<()> {
-    let until = io.now() + time;
+    let end = io.now() + time;
     if !time.is_zero() {
-        io.sleep_until(until, why).await;
+        io.sleep_until(end, why).await;
     }
-    if io.now() < until {
+    if io.now() < end {
         Err(Error::Closed)
     } else {
         Ok(())

@@ -108,23 +108,30 @@ pub(crate) fn decode_up(bound: &[u8]) -> Bytes {
             rest = &rest[GROUP + 1..];
             continue;
         }
-        // The key ends in this group. Padding is zero, so the key includes the last nonzero byte.
-        let len_by_data = data
-            .iter()
-            .rposition(|byte| *byte != 0)
-            .map_or(0, |last| last + 1);
-        let len_by_marker = match rest.get(GROUP) {
-            None => 0,
-            Some(marker) => {
-                let len = (usize::from(*marker) + GROUP).saturating_sub(MARKER_FULL.into());
-                // If bytes follow the marker, the encoding that ends here is below the bound.
-                let is_valid = usize::from(*marker) + GROUP >= MARKER_FULL.into();
-                len + usize::from(is_valid && rest.len() > GROUP + 1)
-            }
-        };
-        key.put_slice(&data[..len_by_data.max(len_by_marker)]);
+        key.put_slice(&data[..last_group_len(&data, rest)]);
         return key.freeze();
     }
+}
+
+/// The number of bytes that [`decode_up`] takes from the group in which its key ends. `rest` is the
+/// bound from the start of that group, and `data` has the group's bytes, padded with zeros.
+fn last_group_len(data: &[u8; GROUP], rest: &[u8]) -> usize {
+    // Padding is zero, so the key includes the last nonzero byte.
+    let last_nonzero = data.iter().rposition(|byte| *byte != 0);
+    let len_by_data = last_nonzero.map_or(0, |index| index + 1);
+    let Some(marker) = rest.get(GROUP) else {
+        return len_by_data;
+    };
+    // Every valid marker is above an invalid one, so the data alone decides.
+    let padding = usize::from(MARKER_FULL - marker);
+    if padding > GROUP {
+        return len_by_data;
+    }
+    // If bytes follow the marker, the encoding that ends here is below the bound, so the key needs
+    // one more byte.
+    let has_trailing_bytes = rest.len() > GROUP + 1;
+    let len_by_marker = GROUP - padding + usize::from(has_trailing_bytes);
+    len_by_data.max(len_by_marker)
 }
 
 /// The longest key whose encoding has at most `encoded_len` bytes.

@@ -45,53 +45,66 @@ impl WriteConflict {
             reason: ConflictReason::Unknown,
         }
     }
-}
 
-impl fmt::Display for WriteConflict {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    /// Writes the part of the message that says what has happened to the key.
+    fn write_cause(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let start_ts = self.start_ts;
-        let other = self.conflict_start_ts;
-        let at = self.conflict_commit_ts;
-        write!(f, "write conflict on key {}: ", Escaped::new(&self.key))?;
+        let other_txn = self.conflict_start_ts;
+        let commit_ts = self.conflict_commit_ts;
         match self.reason {
             ConflictReason::SelfRolledBack => write!(
                 f,
                 "transaction {start_ts} was rolled back, usually because its locks expired, or by `settle`"
             ),
-            ConflictReason::ReadCommittedCheck => {
-                return write!(
-                    f,
-                    "it is locked, or was written after the read timestamp {start_ts}; read at a newer timestamp"
-                );
-            }
-            ConflictReason::ReadChanged if other.is_zero() => write!(
+            ConflictReason::ReadCommittedCheck => write!(
+                f,
+                "it is locked, or was written after the read timestamp {start_ts}"
+            ),
+            ConflictReason::ReadChanged if other_txn.is_zero() => write!(
                 f,
                 "it has changed since serializable transaction {start_ts} read it, or a range that contains it"
             ),
             ConflictReason::ReadChanged => write!(
                 f,
-                "transaction {other} is committing it, and serializable transaction {start_ts} has read it, or a range that contains it"
+                "transaction {other_txn} is committing it, and serializable transaction {start_ts} has read it, or a range that contains it"
             ),
+            // The arms below print the commit timestamp, which a lock does not have.
             _ if self.is_with_lock() => write!(
                 f,
-                "transaction {other} has locked it, and this one started at {start_ts}"
+                "transaction {other_txn} has locked it, and this one started at {start_ts}"
             ),
-            ConflictReason::PessimisticRetry => {
-                return write!(
-                    f,
-                    "it was written at {at}, after the for_update_ts of the lock request; lock the key again with a newer for_update_ts, or retry in a new transaction"
-                );
-            }
-            _ if other.is_zero() => write!(
+            ConflictReason::PessimisticRetry => write!(
                 f,
-                "it was written at {at}, after this transaction started at {start_ts}"
+                "it was written at {commit_ts}, after the for_update_ts of the lock request"
+            ),
+            _ if other_txn.is_zero() => write!(
+                f,
+                "it was written at {commit_ts}, after this transaction started at {start_ts}"
             ),
             _ => write!(
                 f,
-                "transaction {other} wrote it at {at}, after this one started at {start_ts}"
+                "transaction {other_txn} wrote it at {commit_ts}, after this one started at {start_ts}"
             ),
-        }?;
-        f.write_str("; retry in a new transaction")
+        }
+    }
+
+    /// The advice at the end of the message.
+    fn next_step(&self) -> &'static str {
+        match self.reason {
+            ConflictReason::ReadCommittedCheck => "read at a newer timestamp",
+            ConflictReason::PessimisticRetry if !self.is_with_lock() => {
+                "lock the key again with a newer for_update_ts, or retry in a new transaction"
+            }
+            _ => "retry in a new transaction",
+        }
+    }
+}
+
+impl fmt::Display for WriteConflict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "write conflict on key {}: ", Escaped::new(&self.key))?;
+        self.write_cause(f)?;
+        write!(f, "; {}", self.next_step())
     }
 }
 
@@ -145,6 +158,18 @@ pub struct WaitFor {
     pub key: Key,
     /// The resource tag of the request that waits, such as the digest of its statement.
     pub resource_tag: bytes::Bytes,
+}
+
+impl Deadlock {
+    /// A deadlock detected while locking `key`.
+    pub fn new(key: Key, held_by: Timestamp, cycle: Vec<WaitFor>) -> Self {
+        Deadlock {
+            key,
+            held_by,
+            cycle,
+            is_call_retryable: false,
+        }
+    }
 }
 
 impl fmt::Display for Deadlock {
@@ -269,22 +294,6 @@ pub struct AssertionFailed {
     pub existing_commit_ts: Timestamp,
 }
 
-impl fmt::Display for AssertionFailed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let what = if self.asserted_exists {
-            "should exist, but does not"
-        } else {
-            "should not exist, but does"
-        };
-        write!(
-            f,
-            "assertion failed: key {} {what} (transaction {})",
-            Escaped::new(&self.key),
-            self.start_ts
-        )
-    }
-}
-
 impl AssertionFailed {
     /// A failed assertion of a transaction about `key`.
     pub fn new(key: Key, start_ts: Timestamp, asserted_exists: bool) -> Self {
@@ -298,15 +307,19 @@ impl AssertionFailed {
     }
 }
 
-impl Deadlock {
-    /// A deadlock detected while locking `key`.
-    pub fn new(key: Key, held_by: Timestamp, cycle: Vec<WaitFor>) -> Self {
-        Deadlock {
-            key,
-            held_by,
-            cycle,
-            is_call_retryable: false,
-        }
+impl fmt::Display for AssertionFailed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let what = if self.asserted_exists {
+            "should exist, but does not"
+        } else {
+            "should not exist, but does"
+        };
+        write!(
+            f,
+            "assertion failed: key {} {what} (transaction {})",
+            Escaped::new(&self.key),
+            self.start_ts
+        )
     }
 }
 

@@ -3,7 +3,9 @@
 
 use super::Error;
 
+/// The store id that stands for `txn.max_background_tasks`.
 const TASKS: u64 = 0;
+/// The store id that stands for `requests.max_queued_bytes`.
 const BYTES: u64 = u64::MAX;
 
 pub(crate) fn too_many_tasks(limit: usize) -> Error {

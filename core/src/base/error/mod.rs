@@ -634,6 +634,7 @@ impl TransportError {
             TransportError::Deadline { sent, .. }
             | TransportError::Broken { sent, .. }
             | TransportError::Closed { sent } => *sent,
+            // A store refuses the name in the client's certificate before it reads the request.
             TransportError::Status { code, message, .. } => {
                 *code != UNAUTHENTICATED || !ServerText::CommonNameRefused.is_in(message)
             }

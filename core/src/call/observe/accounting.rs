@@ -45,6 +45,7 @@ pub(super) struct Attribution {
 }
 
 impl Attribution {
+    /// Adds the bytes of a request to the traffic, and its units unless it is exempt.
     fn account(
         self,
         report: &mut StatsReport,
@@ -100,6 +101,7 @@ impl Call<'_> {
         }
     }
 
+    /// Adds a backoff or a lock resolution to the statistics of the call's stage, if it has one.
     pub(super) fn account_to_stage(&self, stats: &Stats, measure: &Measure<'_>) {
         match (self.stage, *measure) {
             (Some(stage), Measure::Backoff { kind, pause }) => stats.update(|report| {
@@ -117,6 +119,7 @@ impl Call<'_> {
         }
     }
 
+    /// Adds a request to a store to the statistics of its zone, its stage and its replica.
     pub(super) fn account_request(&self, rpc: &Rpc<'_>, ended: &EndedRequest<'_>) {
         let Some(store) = rpc.to.store_id() else {
             return;
@@ -128,18 +131,20 @@ impl Call<'_> {
             self.attribution(rpc)
                 .account(report, request.bytes, received, server);
             if let Some(stage) = self.stage.filter(|it| it.command() == request.command) {
-                let stage = stage.stats_in(report);
-                stage.requests.add(1, ended.time);
+                let stage_stats = stage.stats_in(report);
+                stage_stats.requests.add(1, ended.time);
                 let candidate = SlowestRequest {
                     command: request.command,
                     region: request.region.unwrap_or_default(),
                     store,
                     time: ended.time,
                 };
-                stage.note_request(candidate, server.copied().unwrap_or_default());
+                stage_stats.note_request(candidate, server.copied().unwrap_or_default());
             }
             let peer = rpc.context.and_then(|context| context.attempt.peer);
-            if let Some((peer, error)) = peer.zip(ended.failure()) {
+            if let Some(peer) = peer
+                && let Some(error) = ended.failure()
+            {
                 report.replicas.add(FailedAttempt {
                     peer: peer.id,
                     store,

@@ -213,26 +213,16 @@ impl<'a> InterceptedRequest<'a> {
     /// The changes that the interceptors have made; `None` if there are none.
     pub(super) fn changes(&self, rpc: &Rpc<'_>) -> Option<RequestChanges> {
         let original = rpc.context?;
-        let mut changed = self.context.clone();
-        changed.resource_group_tag = self.info.resource_tag.clone();
-        changed.priority = self.priority.to_wire().into();
-        let trace = self.trace.as_ref();
-        changed.trace_id = trace.map(|trace| trace.id.clone()).unwrap_or_default();
-        changed.trace_control_flags = trace.map_or(0, |trace| trace.flags);
-        let control = &mut changed.resource_control_context;
-        if control.is_some() || self.group_priority != 0 || self.penalty.is_some() {
-            let control = control.get_or_insert_default();
-            control.override_priority = self.group_priority;
-            control.penalty = self.penalty;
-        }
+        let changed = self.changed_context();
         if changed == self.context {
             return None;
         }
 
-        // The shared part gets all fields, and those of the attempt must not undo a change.
+        // The store merges the two parts of the context. The shared part gets all fields here, so
+        // the attempt's part must not overwrite a changed field.
         let mut attempt = original.attempt.clone();
         attempt.resource_control_context = None;
-        // Repeated fields would be there twice.
+        // The merge appends repeated fields, so these locks would be listed twice.
         attempt.resolved_locks = Vec::new();
         attempt.committed_locks = Vec::new();
         let shared = changed.encode_to_vec().into();
@@ -247,14 +237,34 @@ impl<'a> InterceptedRequest<'a> {
         })
     }
 
+    /// The context with the current values of the fields that interceptors can change.
+    fn changed_context(&self) -> kvrpcpb::Context {
+        let mut changed = self.context.clone();
+        changed.resource_group_tag = self.info.resource_tag.clone();
+        changed.priority = self.priority.to_wire().into();
+        let trace = self.trace.as_ref();
+        changed.trace_id = trace.map(|trace| trace.id.clone()).unwrap_or_default();
+        changed.trace_control_flags = trace.map_or(0, |trace| trace.flags);
+        let control = &mut changed.resource_control_context;
+        if control.is_some() || self.group_priority != 0 || self.penalty.is_some() {
+            let control = control.get_or_insert_default();
+            control.override_priority = self.group_priority;
+            control.penalty = self.penalty;
+        }
+        changed
+    }
+
     fn queue_priority(&self) -> u32 {
         let group_priority = u32::try_from(self.group_priority).unwrap_or(u32::MAX);
-        let least = if self.message.ignores_limit() {
+        let min_priority = if self.message.ignores_limit() {
             PRIORITY_HIGH
         } else {
             0
         };
-        self.priority.in_queue().max(group_priority).max(least)
+        self.priority
+            .in_queue()
+            .max(group_priority)
+            .max(min_priority)
     }
 }
 
@@ -276,7 +286,8 @@ impl fmt::Debug for InterceptedRequest<'_> {
     }
 }
 
-/// The stored keys of a request.
+/// The stored keys of a request. A range is represented by its lower bound, which is the end key of
+/// a reverse scan.
 fn keys_of<'a>(command: &'a Command) -> Box<dyn Iterator<Item = &'a Bytes> + Send + 'a> {
     let key = match command {
         Command::Get(it) => &it.key,
@@ -309,18 +320,28 @@ fn keys_of<'a>(command: &'a Command) -> Box<dyn Iterator<Item = &'a Bytes> + Sen
         Command::RawBatchGet(it) => return Box::new(it.keys.iter()),
         Command::RawBatchDelete(it) => return Box::new(it.keys.iter()),
         Command::SplitRegion(it) => return Box::new(it.split_keys.iter()),
-        Command::Prewrite(it) => return Box::new(it.mutations.iter().map(|it| &it.key)),
-        Command::PessimisticLock(it) => return Box::new(it.mutations.iter().map(|it| &it.key)),
-        Command::Flush(it) => return Box::new(it.mutations.iter().map(|it| &it.key)),
-        Command::RawBatchPut(it) => return Box::new(it.pairs.iter().map(|it| &it.key)),
-        Command::RawBatchScan(it) if it.reverse => {
-            return Box::new(it.ranges.iter().map(|it| &it.end_key));
+        Command::Prewrite(it) => {
+            return Box::new(it.mutations.iter().map(|mutation| &mutation.key));
         }
-        Command::RawBatchScan(it) => return Box::new(it.ranges.iter().map(|it| &it.start_key)),
-        Command::RawChecksum(it) => return Box::new(it.ranges.iter().map(|it| &it.start_key)),
-        Command::RawCoprocessor(it) => return Box::new(it.ranges.iter().map(|it| &it.start_key)),
+        Command::PessimisticLock(it) => {
+            return Box::new(it.mutations.iter().map(|mutation| &mutation.key));
+        }
+        Command::Flush(it) => return Box::new(it.mutations.iter().map(|mutation| &mutation.key)),
+        Command::RawBatchPut(it) => return Box::new(it.pairs.iter().map(|pair| &pair.key)),
+        Command::RawBatchScan(it) if it.reverse => {
+            return Box::new(it.ranges.iter().map(|range| &range.end_key));
+        }
+        Command::RawBatchScan(it) => {
+            return Box::new(it.ranges.iter().map(|range| &range.start_key));
+        }
+        Command::RawChecksum(it) => {
+            return Box::new(it.ranges.iter().map(|range| &range.start_key));
+        }
+        Command::RawCoprocessor(it) => {
+            return Box::new(it.ranges.iter().map(|range| &range.start_key));
+        }
         Command::Coprocessor(it) | Command::CoprocessorStream(it) => {
-            return Box::new(it.ranges.iter().map(|it| &it.start));
+            return Box::new(it.ranges.iter().map(|range| &range.start));
         }
         _ => return Box::new(std::iter::empty()),
     };

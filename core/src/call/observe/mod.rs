@@ -15,11 +15,12 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use tikv_proto::kvrpcpb;
 
+use self::accounting::Attribution;
 pub(crate) use self::accounting::TxnStage;
 use self::interceptor::RequestChanges;
 pub use self::interceptor::{InterceptedRequest, Interceptor};
 use super::source::is_internal;
-use super::{Call, queued};
+use super::{Call, queue_time};
 use crate::base::{Instant, Result, Timestamp, TransportError};
 use crate::driver::io::stream_reply;
 use crate::driver::perform::Reroute;
@@ -164,6 +165,7 @@ impl<'a> Call<'a> {
         Timer(is_wanted.then(|| self.now()))
     }
 
+    /// Passes a request that has ended to the statistics, the metrics and the traces.
     fn record_request(
         &self,
         rpc: &Rpc<'_>,
@@ -189,23 +191,30 @@ impl<'a> Call<'a> {
         };
         self.record(&Measure::Request(&ended));
         self.account_request(rpc, &ended);
+        self.trace_request(rpc, &ended, message);
+    }
 
-        if let Some(details) = message.and_then(details) {
+    /// Reports the trace events of a request that has ended, and adds it to the call's span.
+    fn trace_request(&self, rpc: &Rpc<'_>, ended: &EndedRequest<'_>, message: Option<&Response>) {
+        if let Some(details) = message.and_then(exec_details) {
             traces::on_details(self.io, rpc, details);
         }
-        traces::on_ended(self.io, rpc, time, ended.failure(), message);
-        if self.io.span().is_some() {
-            if let Some((span, response)) = self.io.span_of_own_requests().zip(message) {
-                span.on_call_response(rpc, response);
-            }
-            self.io.report(&Event::Attempt {
-                command: request.command,
-                region: request.region,
-                store: rpc.to.store_id(),
-                elapsed: time,
-                failure: ended.failure(),
-            });
+        traces::on_ended(self.io, rpc, ended.time, ended.failure(), message);
+        if self.io.span().is_none() {
+            return;
         }
+        if let Some(span) = self.io.span_of_own_requests()
+            && let Some(message) = message
+        {
+            span.on_call_response(rpc, message);
+        }
+        self.io.report(&Event::Attempt {
+            command: ended.request.command,
+            region: ended.request.region,
+            store: rpc.to.store_id(),
+            elapsed: ended.time,
+            failure: ended.failure(),
+        });
     }
 
     /// Sends a request and reports it and its response to the observers.
@@ -219,8 +228,8 @@ impl<'a> Call<'a> {
         let info = self.describe(&rpc);
         let intercepted =
             observers.before_request(&info, &rpc, self.config().keyspace.is_some())?;
-        let changed = intercepted.as_ref().and_then(|it| it.changes(&rpc));
-        let rpc = with_changes(rpc, changed.as_ref());
+        let changes = intercepted.as_ref().and_then(|it| it.changes(&rpc));
+        let rpc = with_changes(rpc, changes.as_ref());
         let info = intercepted.as_ref().map_or(&info, |it| &it.info);
 
         traces::on_sent(self.io, &rpc, began);
@@ -228,7 +237,7 @@ impl<'a> Call<'a> {
             span.on_call_request(&rpc);
         }
         let reply = self.perform(rpc, reroute).await;
-        let queued = queued(reply.as_ref());
+        let queued = queue_time(reply.as_ref());
         let result = self.on_reply(&rpc, reply);
 
         let time = self.ended_at.since(began);
@@ -261,8 +270,8 @@ impl<'a> Call<'a> {
         let info = self.describe(&rpc);
         let intercepted =
             observers.before_request(&info, &rpc, self.config().keyspace.is_some())?;
-        let changed = intercepted.as_ref().and_then(|it| it.changes(&rpc));
-        let rpc = with_changes(rpc, changed.as_ref());
+        let changes = intercepted.as_ref().and_then(|it| it.changes(&rpc));
+        let rpc = with_changes(rpc, changes.as_ref());
         let info = intercepted.as_ref().map_or(&info, |it| &it.info);
 
         traces::on_sent(self.io, &rpc, began);
@@ -282,18 +291,7 @@ impl<'a> Call<'a> {
             return opened;
         };
         let attribution = self.attribution(&rpc);
-        let mut is_first = true;
-        Ok(ResponseStream::new(opened?.inspect(move |response| {
-            if let Ok(response) = response {
-                // The whole stream is one request.
-                let server = if std::mem::take(&mut is_first) {
-                    server_stats(response, false)
-                } else {
-                    details(response).map(ServerStats::from).unwrap_or_default()
-                };
-                attribution.account_streamed(&stats, response.encoded_len() as u64, &server);
-            }
-        })))
+        Ok(accounted_stream(opened?, stats, attribution))
     }
 
     fn describe(&self, rpc: &Rpc<'_>) -> RequestInfo {
@@ -312,9 +310,33 @@ impl<'a> Call<'a> {
     }
 }
 
+/// Wraps a stream so that each of its responses is added to `stats`.
+fn accounted_stream(
+    responses: ResponseStream,
+    stats: Stats,
+    attribution: Attribution,
+) -> ResponseStream {
+    let mut is_first = true;
+    ResponseStream::new(responses.inspect(move |response| {
+        let Ok(response) = response else {
+            return;
+        };
+        // `server_stats` counts a request. The whole stream is one, so it is counted only once.
+        let server = if is_first {
+            server_stats(response, false)
+        } else {
+            exec_details(response)
+                .map(ServerStats::from)
+                .unwrap_or_default()
+        };
+        is_first = false;
+        attribution.account_streamed(&stats, response.encoded_len() as u64, &server);
+    }))
+}
+
 /// The request with the context and the queue priority that interceptors have given it.
-fn with_changes<'r>(rpc: Rpc<'r>, changed: Option<&'r RequestChanges>) -> Rpc<'r> {
-    match changed {
+fn with_changes<'r>(rpc: Rpc<'r>, changes: Option<&'r RequestChanges>) -> Rpc<'r> {
+    match changes {
         Some(RequestChanges { context, priority }) => Rpc {
             context: Some(context),
             priority: *priority,
@@ -326,9 +348,9 @@ fn with_changes<'r>(rpc: Rpc<'r>, changed: Option<&'r RequestChanges>) -> Rpc<'r
 
 /// The source that TiKV gets. The source of a read also names the replica.
 fn sent_source<'a>(rpc: &Rpc<'a>, call_source: Option<&'a str>) -> &'a str {
-    let own = rpc.context.map(|it| it.attempt.request_source.as_str());
-    let own = own.filter(|own| !own.is_empty());
-    own.or(call_source).unwrap_or_default()
+    let attempt_source = rpc.context.map(|it| it.attempt.request_source.as_str());
+    let attempt_source = attempt_source.filter(|source| !source.is_empty());
+    attempt_source.or(call_source).unwrap_or_default()
 }
 
 fn read_from(rpc: &Rpc<'_>) -> Option<ReadFrom> {
@@ -345,7 +367,7 @@ fn read_from(rpc: &Rpc<'_>) -> Option<ReadFrom> {
 }
 
 fn server_stats(response: &Response, is_write: bool) -> ServerStats {
-    let Some(details) = details(response) else {
+    let Some(details) = exec_details(response) else {
         return ServerStats::default();
     };
     let mut stats = ServerStats::from(details);
@@ -398,7 +420,7 @@ fn start_ts(command: &Command) -> Option<u64> {
 }
 
 /// The execution details that TiKV reports for a request.
-fn details(response: &Response) -> Option<&kvrpcpb::ExecDetailsV2> {
+fn exec_details(response: &Response) -> Option<&kvrpcpb::ExecDetailsV2> {
     let details = match response {
         Response::Get(response) => &response.exec_details_v2,
         Response::BatchGet(response) => &response.exec_details_v2,

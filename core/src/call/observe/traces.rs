@@ -75,31 +75,40 @@ pub(super) fn on_ended(
         elapsed,
         failure,
     });
-    let is_success = match response {
-        Some(Response::Prewrite(response)) => response.errors.is_empty(),
-        Some(Response::Commit(response)) => response.error.is_none(),
-        Some(Response::Coprocessor(response)) if !response.other_error.is_empty() => {
-            io.trace(TraceCategories::REQUEST, || TraceEvent::CoprocessorFailed {
-                region,
-                store,
-                error: response.other_error.clone(),
-            });
-            false
-        }
-        _ => false,
-    };
-    let batch = match rpc.command {
-        Command::Prewrite(batch) => Some((batch.start_version, None)),
-        Command::Commit(batch) => Some((batch.start_version, Some(batch.commit_version))),
-        _ => None,
-    };
-    if let Some((start_ts, commit_ts)) = batch {
-        io.trace(TraceCategories::COMMIT, || TraceEvent::BatchEnded {
-            start_ts: start_ts.into(),
-            commit_ts: commit_ts.map(Into::into),
+    if let Some(Response::Coprocessor(response)) = response
+        && !response.other_error.is_empty()
+    {
+        io.trace(TraceCategories::REQUEST, || TraceEvent::CoprocessorFailed {
             region,
-            is_success: is_success && failure.is_none(),
+            store,
+            error: response.other_error.clone(),
         });
+    }
+
+    let is_success = failure.is_none() && response.is_some_and(is_accepted_batch);
+    match rpc.command {
+        Command::Prewrite(batch) => io.trace(TraceCategories::COMMIT, || TraceEvent::BatchEnded {
+            start_ts: batch.start_version.into(),
+            commit_ts: None,
+            region,
+            is_success,
+        }),
+        Command::Commit(batch) => io.trace(TraceCategories::COMMIT, || TraceEvent::BatchEnded {
+            start_ts: batch.start_version.into(),
+            commit_ts: Some(batch.commit_version.into()),
+            region,
+            is_success,
+        }),
+        _ => {}
+    }
+}
+
+/// Whether this is the response to a prewrite or a commit, and has no key error.
+fn is_accepted_batch(response: &Response) -> bool {
+    match response {
+        Response::Prewrite(prewrite) => prewrite.errors.is_empty(),
+        Response::Commit(commit) => commit.error.is_none(),
+        _ => false,
     }
 }
 
@@ -110,14 +119,14 @@ pub(super) fn on_details(io: &Io<'_>, rpc: &Rpc<'_>, details: &kvrpcpb::ExecDeta
     }
     let command = rpc.command.label();
     let store = rpc.to.store_id().unwrap_or(0);
-    let mut report = |step: &TimedStep, parent, start, time| {
+    let mut report = |step: &TimedStep, position: StepPosition| {
         io.trace(TraceCategories::EXECUTION, || TraceEvent::ServerStep {
             command,
             store,
             name: step.name,
-            parent,
-            start: Duration::from_nanos(start),
-            time: Duration::from_nanos(time),
+            parent: position.parent,
+            start: Duration::from_nanos(position.start),
+            time: Duration::from_nanos(step.time()),
             is_async: step.is_async,
         });
     };
@@ -133,6 +142,15 @@ struct TimedStep {
     measured: u64,
     is_async: bool,
     parts: Vec<TimedStep>,
+}
+
+/// The position of a step within its request.
+#[derive(Clone, Copy)]
+struct StepPosition {
+    /// The name of the step that this one is a part of.
+    parent: Option<&'static str>,
+    /// The time from the arrival of the request, in nanoseconds.
+    start: u64,
 }
 
 fn step(name: &'static str, measured: u64) -> TimedStep {
@@ -156,8 +174,9 @@ impl TimedStep {
         let write = details.write_detail.as_ref();
         let snapshot = scan.map(|scan| step("tikv.GetSnapshot", scan.get_snapshot_nanos));
         // A write reads its blocks outside of its processing time.
-        let read = if write.is_none() { scan } else { None };
-        let read = read.map(|scan| step("tikv.RocksDBBlockRead", scan.rocksdb_block_read_nanos));
+        let read_scan = if write.is_none() { scan } else { None };
+        let read =
+            read_scan.map(|scan| step("tikv.RocksDBBlockRead", scan.rocksdb_block_read_nanos));
         let request = step("tikv.RPC", time.total_rpc_wall_time_ns).with([
             step("tikv.Wait", time.wait_wall_time_ns).with(snapshot),
             step("tikv.Process", time.process_wall_time_ns).with(read),
@@ -213,7 +232,7 @@ impl TimedStep {
         &self,
         parent: Option<&'static str>,
         start: u64,
-        report: &mut impl FnMut(&TimedStep, Option<&'static str>, u64, u64),
+        report: &mut impl FnMut(&TimedStep, StepPosition),
     ) -> u64 {
         let time = self.time();
         if time == 0 {
@@ -223,7 +242,7 @@ impl TimedStep {
         for part in &self.parts {
             next = part.lay_out(Some(self.name), next, report);
         }
-        report(self, parent, start, time);
+        report(self, StepPosition { parent, start });
         if self.is_async {
             start
         } else {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use crate::base::error::ErrorKind;
-use crate::base::{BackoffKind, Error, Why};
+use crate::base::{BackoffKind, DeadlineExceeded, Error, Why};
 use crate::telemetry::event::SLOW_CALL;
 
 /// The time for which TiKV holds a lock request before it reports the other transaction's lock
@@ -99,31 +99,39 @@ impl CallResult {
         match error {
             Error::Restart { .. } => CallResult::Conflict,
             Error::Unavailable(gave_up) if is_lock_wait(gave_up.reason) => CallResult::Conflict,
-            Error::DeadlineExceeded(exceeded) => {
-                let last = exceeded.last.as_ref().map(CallResult::of);
-                match exceeded.waiting_for {
-                    Why::Backoff(kind) if is_lock_wait(kind) => CallResult::Conflict,
-                    Why::Turn => CallResult::Conflict,
-                    // A lock request waits in TiKV, and a retry may be in flight at the deadline.
-                    Why::Response if last == Some(CallResult::Conflict) => CallResult::Conflict,
-                    Why::Application => CallResult::Invalid,
-                    _ => CallResult::Timeout,
-                }
+            Error::DeadlineExceeded(exceeded) => CallResult::of_deadline(exceeded),
+            _ => CallResult::of_kind(error.kind()),
+        }
+    }
+
+    /// The result of a call whose deadline has passed, by the wait that the deadline has ended.
+    fn of_deadline(exceeded: &DeadlineExceeded) -> Self {
+        let last_result = exceeded.last.as_ref().map(CallResult::of);
+        match exceeded.waiting_for {
+            Why::Backoff(kind) if is_lock_wait(kind) => CallResult::Conflict,
+            Why::Turn => CallResult::Conflict,
+            // A lock request waits in TiKV, and a retry may be in flight at the deadline.
+            Why::Response if last_result == Some(CallResult::Conflict) => CallResult::Conflict,
+            Why::Application => CallResult::Invalid,
+            _ => CallResult::Timeout,
+        }
+    }
+
+    fn of_kind(kind: ErrorKind) -> Self {
+        match kind {
+            ErrorKind::Conflict | ErrorKind::Constraint | ErrorKind::LockTimeout => {
+                CallResult::Conflict
             }
-            _ => match error.kind() {
-                ErrorKind::Conflict | ErrorKind::Constraint | ErrorKind::LockTimeout => {
-                    CallResult::Conflict
-                }
-                // `Restart`: the caller has kept a transaction or snapshot for too long.
-                ErrorKind::Restart
-                | ErrorKind::TooLarge
-                | ErrorKind::InvalidArgument
-                | ErrorKind::Closed => CallResult::Invalid,
-                ErrorKind::DeadlineExceeded => CallResult::Timeout,
-                ErrorKind::Unavailable => CallResult::Unavailable,
-                ErrorKind::Undetermined => CallResult::Undetermined,
-                ErrorKind::Server => CallResult::Error,
-            },
+            // `of` handles `Error::Restart`. The other errors of the kind `Restart` mean that the
+            // caller has kept a transaction or snapshot for too long.
+            ErrorKind::Restart
+            | ErrorKind::TooLarge
+            | ErrorKind::InvalidArgument
+            | ErrorKind::Closed => CallResult::Invalid,
+            ErrorKind::DeadlineExceeded => CallResult::Timeout,
+            ErrorKind::Unavailable => CallResult::Unavailable,
+            ErrorKind::Undetermined => CallResult::Undetermined,
+            ErrorKind::Server => CallResult::Error,
         }
     }
 }

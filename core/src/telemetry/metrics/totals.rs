@@ -67,7 +67,8 @@ impl StatsReport {
             *self.errors.entry(error).or_default() += 1;
         }
         // In a tie, the first request stays.
-        if request.store != PD_STORE_ID && self.slowest.is_none_or(|known| time > known.time) {
+        let is_slowest = self.slowest.is_none_or(|slowest| time > slowest.time);
+        if request.store != PD_STORE_ID && is_slowest {
             self.slowest = Some(SlowestRequest {
                 command: request.command,
                 region: request.region.unwrap_or_default(),

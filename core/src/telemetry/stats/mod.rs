@@ -182,6 +182,10 @@ impl Tally {
     fn merge(&mut self, other: Tally) {
         self.add(other.count, other.time);
     }
+
+    fn entries(&self) -> impl Iterator<Item = (&'static str, ReportValue)> {
+        [("num", self.count.into()), ("total_time", self.time.into())].into_iter()
+    }
 }
 
 /// The number of reads by kind of replica, retries included.
@@ -530,6 +534,7 @@ server_stats! {
     }
 }
 
+/// Converts a field of TiKV's execution details to the type of its sum.
 trait FromWire<T = u64> {
     fn from_wire(value: T) -> Self;
 }
@@ -604,12 +609,12 @@ fn rounded(time: Duration) -> Duration {
 impl fmt::Display for StatsReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut line = Line { f, is_empty: true };
-        for (command, sent) in &self.commands {
-            let sent = [
-                ("num_rpc", sent.count.into()),
-                ("total_time", sent.time.into()),
+        for (command, requests) in &self.commands {
+            let entries = [
+                ("num_rpc", requests.count.into()),
+                ("total_time", requests.time.into()),
             ];
-            line.group(command, sent)?;
+            line.group(command, entries)?;
         }
         let errors = self.errors.iter();
         line.group(
@@ -617,10 +622,10 @@ impl fmt::Display for StatsReport {
             errors.map(|(label, count)| (*label, (*count).into())),
         )?;
         for (kind, backoff) in &self.backoffs {
-            line.group(format_args!("{kind}_backoff"), tally(*backoff))?;
+            line.group(format_args!("{kind}_backoff"), backoff.entries())?;
         }
         line.group("reads", self.reads.entries())?;
-        line.group("resolve_lock", tally(self.resolved_locks))?;
+        line.group("resolve_lock", self.resolved_locks.entries())?;
         line.group("commit", self.commit.entries())?;
         line.group("prewrite", self.prewrite.entries())?;
         line.group("commit_primary", self.commit_primary.entries())?;
@@ -643,10 +648,6 @@ impl fmt::Display for StatsReport {
         ];
         line.group(format_args!("slowest_{}", slowest.command), entries)
     }
-}
-
-fn tally(Tally { count, time }: Tally) -> [(&'static str, ReportValue); 2] {
-    [("num", count.into()), ("total_time", time.into())]
 }
 
 /// Writes groups of the form `name:{label:value, ..}`, without the values that are zero.

@@ -52,6 +52,15 @@ impl<T: Copy + Default + Ord> Spread<T> {
     }
 }
 
+impl Spread<Duration> {
+    /// Converts times in nanoseconds. A total of zero was not measured, so it has no samples.
+    fn of_nanos(count: u64, total: u64, max: u64, min: u64) -> Self {
+        let count = if total == 0 { 0 } else { count };
+        let [total, max, min] = [total, max, min].map(Duration::from_nanos);
+        Spread::new(count, total, max, min)
+    }
+}
+
 /// The statistics of TiKV's read pool. Each request is a task, which yields to others when it runs
 /// for long (client-go: `util.PoolTaskDetails`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -111,30 +120,25 @@ impl ReadPoolStats {
 /// The report of one task. A time that was not measured is zero.
 impl From<&kvrpcpb::PoolTaskDetails> for ReadPoolStats {
     fn from(task: &kvrpcpb::PoolTaskDetails) -> Self {
-        let time = |count, total, max, min| {
-            let count = if total == 0 { 0 } else { count };
-            let [total, max, min] = [total, max, min].map(Duration::from_nanos);
-            Spread::new(count, total, max, min)
-        };
         let dispatches = task.dispatch_count;
         let fair_dispatches = if task.fair_queue_enabled {
             dispatches
         } else {
             0
         };
-        let whole = task.total_wall_nanos;
+        let task_nanos = task.total_wall_nanos;
         ReadPoolStats {
             polls: Spread::of_one(task.poll_count),
             dispatches: Spread::of_one(dispatches),
-            time: time(1, whole, whole, whole),
-            queue_wait: time(
+            time: Spread::of_nanos(1, task_nanos, task_nanos, task_nanos),
+            queue_wait: Spread::of_nanos(
                 dispatches,
                 task.total_queue_wait_nanos,
                 task.max_queue_wait_nanos,
                 task.min_queue_wait_nanos,
             ),
             // The first dispatch has no wake wait.
-            wake_wait: time(
+            wake_wait: Spread::of_nanos(
                 dispatches.saturating_sub(1).max(1),
                 task.total_wake_wait_nanos,
                 task.max_wake_wait_nanos,
@@ -146,13 +150,13 @@ impl From<&kvrpcpb::PoolTaskDetails> for ReadPoolStats {
                 task.max_fair_queue_waited_task_slices,
                 task.min_fair_queue_waited_task_slices,
             ),
-            cpu: time(
+            cpu: Spread::of_nanos(
                 task.poll_count,
                 task.poll_cpu_nanos,
                 task.max_poll_cpu_nanos,
                 task.min_poll_cpu_nanos,
             ),
-            wall: time(
+            wall: Spread::of_nanos(
                 task.poll_count,
                 task.poll_wall_nanos,
                 task.max_poll_wall_nanos,

@@ -39,11 +39,13 @@ impl ReplicaFailures {
         if self.first.len() < LISTED_MAX {
             self.first.push(attempt);
         } else {
-            self.count((attempt.peer, attempt.error), 1);
+            self.count_later(attempt.peer, attempt.error, 1);
         }
     }
 
-    fn count(&mut self, pair: (u64, &'static str), count: u64) {
+    /// Counts failures that are not listed one by one. A new pair is dropped at the limit.
+    fn count_later(&mut self, peer: u64, error: &'static str, count: u64) {
+        let pair = (peer, error);
         if self.later.len() < COUNTED_MAX || self.later.contains_key(&pair) {
             *self.later.entry(pair).or_default() += count;
         }
@@ -53,8 +55,8 @@ impl ReplicaFailures {
         for attempt in &other.first {
             self.add(*attempt);
         }
-        for (pair, count) in &other.later {
-            self.count(*pair, *count);
+        for (&(peer, error), &count) in &other.later {
+            self.count_later(peer, error, count);
         }
     }
 }

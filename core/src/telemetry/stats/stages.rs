@@ -28,7 +28,10 @@ pub struct StageStats {
 impl StageStats {
     /// Keeps a request if it is the slowest. In a tie, the first one stays.
     pub(crate) fn note_request(&mut self, request: SlowestRequest, server: ServerStats) {
-        if self.slowest.is_none_or(|known| request.time > known.time) {
+        if self
+            .slowest
+            .is_none_or(|slowest| request.time > slowest.time)
+        {
             self.slowest = Some(request);
             self.slowest_server = server;
         }

@@ -94,15 +94,36 @@ const SENTENCES: &[(&str, &str)] = &[
 
 const API_VERSION: &str = "ApiVersionNotMatched";
 
+/// An error type of TiKV that is listed in [`NAMES`], and its meaning.
+#[derive(Clone, Copy)]
+struct KnownType {
+    name: &'static str,
+    refusal: Refusal,
+}
+
+impl KnownType {
+    fn named(type_name: &str) -> Option<Self> {
+        let &(name, refusal) = NAMES.iter().find(|(name, _)| *name == type_name)?;
+        Some(KnownType { name, refusal })
+    }
+}
+
+/// The client's words for a refusal.
+struct Explanation {
+    problem: &'static str,
+    /// The next step for the caller.
+    step: &'static str,
+}
+
 impl Refusal {
     /// Classifies an error text from TiKV.
     pub(crate) fn of(text: &str) -> Self {
-        recognize(text).map_or(Refusal::Unknown, |(_, refusal)| refusal)
+        recognize(text).map_or(Refusal::Unknown, |known_type| known_type.refusal)
     }
 
-    /// The problem, and the next step.
-    fn explanation(self) -> Option<(&'static str, &'static str)> {
-        Some(match self {
+    /// The problem and the next step; `None` if this refusal has no fixed words.
+    fn explanation(self) -> Option<Explanation> {
+        let (problem, step) = match self {
             Refusal::KeyspaceMissing => (
                 "the cluster has API v2, and this client has no keyspace",
                 "set `Config::keyspace`",
@@ -174,24 +195,25 @@ impl Refusal {
             ),
             // `Error::Restart` names the next step.
             Refusal::LocksLost | Refusal::LockNotFound | Refusal::Unknown => return None,
-        })
+        };
+        Some(Explanation { problem, step })
     }
 }
 
 /// The error for a text with which TiKV refused a request.
 pub(crate) fn rejection(text: &str) -> Error {
-    let Some((name, refusal)) = recognize(text) else {
+    let Some(KnownType { name, refusal }) = recognize(text) else {
         let message = format!("{}; TiKV's log has the details", summary(text)).into();
         return Error::Aborted { message };
     };
     let message = match (refusal, refusal.explanation()) {
         (Refusal::LocksLost, _) => return locks_lost(text),
-        (Refusal::KeyTooLarge, Some((problem, step))) => {
+        (Refusal::KeyTooLarge, Some(Explanation { problem, step })) => {
             let size = field(text, "size");
             let limit = field(text, "limit");
             format!("{problem} ({name}, size: {size}, limit: {limit}); {step}")
         }
-        (_, Some((problem, step))) => format!("{problem} ({name}); {step}"),
+        (_, Some(Explanation { problem, step })) => format!("{problem} ({name}); {step}"),
         (_, None) => format!("{name}; TiKV's log has the details"),
     };
     let message = message.into();
@@ -233,14 +255,15 @@ pub(super) fn step_after_region_error(name: &str) -> Option<&'static str> {
     })
 }
 
-/// A text of TiKV's without the fields of error types, and without free text if keys are redacted.
+/// Shortens an error text of TiKV to the name of its error type, or else to its free text. Free
+/// text is hidden if keys are redacted.
 pub(crate) fn summary(text: &str) -> &str {
     summary_with(text, are_redacted())
 }
 
 fn summary_with(text: &str, is_redacted: bool) -> &str {
-    if let Some((name, _)) = recognize(text) {
-        return name;
+    if let Some(known_type) = recognize(text) {
+        return known_type.name;
     }
     let (names, rest) = split_type_names(text);
     if let Some(&innermost) = names.last()
@@ -260,24 +283,30 @@ fn summary_with(text: &str, is_redacted: bool) -> &str {
     }
 }
 
-/// The known error type that a text is about, and its meaning.
-fn recognize(text: &str) -> Option<(&'static str, Refusal)> {
-    let known = |name: &str| NAMES.iter().find(|(known, _)| *known == name).copied();
-    let (names, rest) = split_type_names(text);
+/// The known error type that a text is about.
+fn recognize(text: &str) -> Option<KnownType> {
     let sentence = SENTENCES.iter().find(|(start, _)| text.starts_with(start));
-    // Free text may quote the debug output of another error.
-    let quoted = || {
-        let mut words = before_fields(rest).split(|char: char| !char.is_ascii_alphanumeric());
-        words.find_map(|word| known(word).filter(|(_, it)| *it == Refusal::LocksLost))
+    let mut known_type = match sentence {
+        Some((_, name)) => KnownType::named(name)?,
+        None => recognize_debug_output(text)?,
     };
-    let (name, refusal) = match sentence {
-        Some((_, name)) => known(name)?,
-        None => names.into_iter().rev().find_map(known).or_else(quoted)?,
-    };
-    if name == API_VERSION {
-        return Some((name, api_version_refusal(text)));
+    if known_type.name == API_VERSION {
+        known_type.refusal = api_version_refusal(text);
     }
-    Some((name, refusal))
+    Some(known_type)
+}
+
+/// The innermost known type in the debug output of nested error types.
+fn recognize_debug_output(text: &str) -> Option<KnownType> {
+    let (names, rest) = split_type_names(text);
+    if let Some(known_type) = names.into_iter().rev().find_map(KnownType::named) {
+        return Some(known_type);
+    }
+    // Free text may quote the debug output of another error. Only lost locks are recognized there.
+    before_fields(rest)
+        .split(|char: char| !char.is_ascii_alphanumeric())
+        .filter_map(KnownType::named)
+        .find(|known_type| known_type.refusal == Refusal::LocksLost)
 }
 
 /// Classifies `ApiVersionNotMatched` by the versions of the storage and of the request.

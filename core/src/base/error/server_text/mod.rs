@@ -72,10 +72,22 @@ enum TextPosition {
     Types,
 }
 
+/// The texts that have one meaning, and their position in a message.
+struct TextRule {
+    position: TextPosition,
+    texts: &'static [&'static str],
+}
+
+impl TextRule {
+    fn new(position: TextPosition, texts: &'static [&'static str]) -> Self {
+        TextRule { position, texts }
+    }
+}
+
 impl ServerText {
     /// Whether a server's message has this meaning.
     pub(crate) fn is_in(self, message: &str) -> bool {
-        let (position, texts) = self.rule();
+        let TextRule { position, texts } = self.rule();
         let from_etcd = || message.split_once(ETCD).map(|(_, error)| error);
         texts.iter().any(|text| match position {
             TextPosition::Anywhere => message.contains(text),
@@ -96,15 +108,14 @@ impl ServerText {
     }
 
     fn texts(self) -> &'static [&'static str] {
-        let (_, texts) = self.rule();
-        texts
+        self.rule().texts
     }
 
-    /// The texts that have this meaning, and their position in a message.
-    fn rule(self) -> (TextPosition, &'static [&'static str]) {
+    /// The table of the servers' texts.
+    fn rule(self) -> TextRule {
         use TextPosition::{Anywhere, FromEtcd, Start, Types, Whole, WithoutEtcd};
         match self {
-            Self::NotLeader => (
+            Self::NotLeader => TextRule::new(
                 Anywhere,
                 &[
                     "not leader",
@@ -114,7 +125,7 @@ impl ServerText {
                     "mismatch callee id",
                 ],
             ),
-            Self::Starting => (
+            Self::Starting => TextRule::new(
                 WithoutEtcd,
                 &[
                     "server not started",
@@ -126,12 +137,12 @@ impl ServerText {
                     NO_STORE,
                 ],
             ),
-            Self::RateLimit => (Anywhere, &[RATE_LIMIT]),
-            Self::HttpUnavailable => (
+            Self::RateLimit => TextRule::new(Anywhere, &[RATE_LIMIT]),
+            Self::HttpUnavailable => TextRule::new(
                 WithoutEtcd,
                 &["status 429", "status 502", "status 503", "status 504"],
             ),
-            Self::EtcdTransient => (
+            Self::EtcdTransient => TextRule::new(
                 FromEtcd,
                 &[
                     "request timed out",
@@ -144,7 +155,7 @@ impl ServerText {
                     "context deadline exceeded",
                 ],
             ),
-            Self::EtcdNotReached => (
+            Self::EtcdNotReached => TextRule::new(
                 WithoutEtcd,
                 &[
                     "context deadline exceeded",
@@ -157,55 +168,55 @@ impl ServerText {
                     "ErrEtcdKVGet]",
                 ],
             ),
-            Self::RevisionMissing => (Anywhere, &["mvcc: required revision"]),
-            Self::StoreMissing => (Anywhere, &["invalid store ID"]),
-            Self::KeyspaceMissing => (Anywhere, &["keyspace does not exist"]),
-            Self::GroupMissing => (
+            Self::RevisionMissing => TextRule::new(Anywhere, &["mvcc: required revision"]),
+            Self::StoreMissing => TextRule::new(Anywhere, &["invalid store ID"]),
+            Self::KeyspaceMissing => TextRule::new(Anywhere, &["keyspace does not exist"]),
+            Self::GroupMissing => TextRule::new(
                 Anywhere,
                 &["resource group does not exist", "keyspace does not exist"],
             ),
-            Self::OperatorMissing => (Whole, &["Not Found"]),
-            Self::GcInSharedKeyspace => (Anywhere, &["ErrGCOnInvalidKeyspace"]),
-            Self::BarrierBehindSafePoint => (Anywhere, &["BehindTxnSafePoint"]),
-            Self::RedirectNoLeader => (
+            Self::OperatorMissing => TextRule::new(Whole, &["Not Found"]),
+            Self::GcInSharedKeyspace => TextRule::new(Anywhere, &["ErrGCOnInvalidKeyspace"]),
+            Self::BarrierBehindSafePoint => TextRule::new(Anywhere, &["BehindTxnSafePoint"]),
+            Self::RedirectNoLeader => TextRule::new(
                 Start,
                 &[
                     "[PD:apiutil:ErrRedirectNoLeader]",
                     "[PD:server:ErrLeaderNil]",
                 ],
             ),
-            Self::RedirectRefused => (
+            Self::RedirectRefused => TextRule::new(
                 Start,
                 &[
                     "[PD:apiutil:ErrRedirectToNotLeader]",
                     "[PD:server:ErrServerNotStarted]",
                 ],
             ),
-            Self::RedirectFailed => (Start, &["[PD:apiutil:ErrRedirect]"]),
-            Self::BusyDeadline => (Anywhere, &["deadline is exceeded"]),
-            Self::IncompatibleProtocol => (Whole, &[INCOMPATIBLE_PROTOCOL]),
-            Self::CommonNameRefused => (Start, &["Common name check fail"]),
-            Self::CommandDeadline => (Anywhere, &["Deadline is exceeded"]),
-            Self::InvalidMaxTs => (Anywhere, &["invalid max_ts update"]),
-            Self::SnapshotTimeout => (Start, &["timeout after "]),
-            Self::SnapshotTimeoutType => (Types, &["(Timeout("]),
+            Self::RedirectFailed => TextRule::new(Start, &["[PD:apiutil:ErrRedirect]"]),
+            Self::BusyDeadline => TextRule::new(Anywhere, &["deadline is exceeded"]),
+            Self::IncompatibleProtocol => TextRule::new(Whole, &[INCOMPATIBLE_PROTOCOL]),
+            Self::CommonNameRefused => TextRule::new(Start, &["Common name check fail"]),
+            Self::CommandDeadline => TextRule::new(Anywhere, &["Deadline is exceeded"]),
+            Self::InvalidMaxTs => TextRule::new(Anywhere, &["invalid max_ts update"]),
+            Self::SnapshotTimeout => TextRule::new(Start, &["timeout after "]),
+            Self::SnapshotTimeoutType => TextRule::new(Types, &["(Timeout("]),
         }
     }
 }
 
 /// Whether PD may accept the same request later. A write may have taken effect.
 pub(crate) fn is_transient(message: &str) -> bool {
-    TRANSIENT.iter().any(|text| text.is_in(message))
+    TRANSIENT.iter().any(|meaning| meaning.is_in(message))
 }
 
 /// Reduces a message of PD, which may quote keys, to the words that decide [`is_transient`].
 pub(crate) fn redacted(message: &str) -> String {
-    let meanings = TRANSIENT.iter().filter(|text| text.is_in(message));
-    let known = meanings
+    let meanings = TRANSIENT.iter().filter(|meaning| meaning.is_in(message));
+    let deciding_text = meanings
         .flat_map(|meaning| meaning.texts())
         .find(|text| message.contains(**text));
     let source = if message.contains(ETCD) { ETCD } else { "" };
-    format!("{source}{}", known.unwrap_or(&"?"))
+    format!("{source}{}", deciding_text.unwrap_or(&"?"))
 }
 
 const TRANSIENT: [ServerText; 5] = [
