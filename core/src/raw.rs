@@ -142,12 +142,14 @@ pub(crate) struct RawOptions {
     pub(crate) has_large_batches: bool,
 }
 
-/// The subject of the requests of a raw call that spans regions.
+/// The kind of requests of a raw call that spans regions, which decides their concurrency.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RawWork {
+    /// Requests for batches of keys.
     Keys,
     /// Requests for whole regions, which also have [a limit for each store](requests_per_store).
     WholeRegions,
+    /// Requests for pages of rows.
     Scans,
 }
 
@@ -160,7 +162,7 @@ impl RawWork {
             }
             // A response may be large, or a request may take a slot that other calls need.
             (0, _) => LOW_CONCURRENCY,
-            (set, _) => set,
+            (configured, _) => configured,
         }
     }
 }
@@ -170,7 +172,7 @@ impl RawWork {
 pub(crate) fn requests_per_store(config: &ProtocolConfig) -> usize {
     match config.requests.raw_concurrency {
         0 => REQUESTS_PER_STORE,
-        set => set,
+        configured => configured,
     }
 }
 
@@ -268,8 +270,8 @@ impl Raw<'_> {
         if !(self.options.atomic && failed.may_be_applied) {
             return failed.error;
         }
-        let unknown = Undetermined::new(Timestamp::ZERO, Timestamp::ZERO, failed.error);
-        Error::Undetermined(Box::new(unknown))
+        let undetermined = Undetermined::new(Timestamp::ZERO, Timestamp::ZERO, failed.error);
+        Error::Undetermined(Box::new(undetermined))
     }
 
     /// Returns the time to live of a key, or `None` if it does not exist.
@@ -290,6 +292,7 @@ impl Raw<'_> {
         }
     }
 
+    /// Returns the time to live as TiKV reports it, which may be that of a tombstone.
     async fn reported_ttl(&self, call: &mut Call<'_>, key: &Key) -> Result<Option<Ttl>> {
         let request = |_: &CachedRegion| kvrpcpb::RawGetKeyTtlRequest {
             key: key.as_bytes().clone(),
@@ -328,7 +331,8 @@ impl Raw<'_> {
         let new_len = new.as_ref().map_or(0, |new| new.len());
         let _queued = self.admit(key.len() + previous_value.len() + new_len)?;
 
-        // Development builds that predate `delete` write the value instead: send the current one.
+        // Development builds of TiKV that predate the `delete` field write `value` instead. So a
+        // deletion sends the expected value, which leaves the key's value unchanged there.
         let value = new.as_ref().map_or(&previous_value, Value::as_bytes);
         let request = |_: &CachedRegion| kvrpcpb::RawCasRequest {
             key: key.as_bytes().clone(),
@@ -503,6 +507,7 @@ impl Raw<'_> {
         };
         let mut options = SendOptions::new(RequestKind::Scan);
         options.is_divisible = true;
+        // The row limit is kept from page to page, so that a reduction after a timeout lasts.
         call.row_limit = cursor.row_limit;
         let (region, response) = send_to(self.cluster, call, lookup, &options, request).await?;
 
@@ -537,8 +542,8 @@ fn check_key(config: &ProtocolConfig, key: &Key) -> Result<()> {
 /// Returns the range to delete, with bounds that TiKV accepts, and a last key that needs a deletion
 /// of its own.
 ///
-/// An excluded start and an included end are kept as their key and a zero byte. For the longest
-/// keys, that is one byte more than TiKV accepts as a bound.
+/// A `KeyRange` represents an excluded start or an included end as that key followed by a zero
+/// byte. For a key of the maximum length, such a bound is one byte longer than TiKV accepts.
 pub(crate) fn split_delete_range(
     config: &ProtocolConfig,
     range: KeyRange,
@@ -549,11 +554,13 @@ pub(crate) fn split_delete_range(
     };
     let excluded = longest_key_before(range.start())?;
     let included = range.end().map_or(Ok(None), longest_key_before)?;
-    let start = match excluded.map(|key| key.prefix_end()) {
+    let start = match excluded {
         None => range.start().clone(),
-        // No longer key begins with the excluded one.
-        Some(Some(next)) => next,
-        Some(None) => return Ok((KeyRange::empty(), None)),
+        // The excluded key has the maximum length, so it is the only key with that prefix.
+        Some(key) => match key.prefix_end() {
+            Some(next) => next,
+            None => return Ok((KeyRange::empty(), None)),
+        },
     };
     let end = included.clone().or(range.end().cloned());
     let last = included.filter(|key| range.contains(key));
@@ -563,7 +570,8 @@ pub(crate) fn split_delete_range(
 /// Rounds a time to live up to whole seconds. Rejects zero, which TiKV reads as "never expires".
 pub(crate) fn whole_seconds(ttl: Duration) -> Result<u64> {
     if ttl.is_zero() {
-        let message = "the time to live is zero; for a value that never expires, use the call without `_with_ttl`";
+        let message = "the time to live is zero; for a value that never expires, use the call \
+                       without `_with_ttl`";
         return Err(Error::invalid_argument(message));
     }
     let partial_second = u64::from(ttl.subsec_nanos() > 0);

@@ -16,10 +16,13 @@ impl Cluster {
         let Some(task) = tasks.oldest() else {
             return timeout;
         };
-        let request = task.requests.first();
-        let request = request
-            .filter(|(_, sent_at)| task.last_cause.is_none() || now.since(*sent_at) >= OVERDUE);
-        let store = request.and_then(|(id, _)| self.stores.table.get(*id));
+        // An earlier failure of the task is the better cause, unless its request is overdue.
+        let is_cause =
+            |sent_at: Instant| task.last_cause.is_none() || now.since(sent_at) >= OVERDUE;
+        let store = match task.requests.first() {
+            Some((store_id, sent_at)) if is_cause(*sent_at) => self.stores.table.get(*store_id),
+            _ => None,
+        };
         timeout.or_last(|| match (store, task.last_cause) {
             (Some(store), _) => store.timeout_error(),
             (None, Some(cause)) => *cause,

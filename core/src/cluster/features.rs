@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 
 use super::StoreMonitor;
 use crate::backoff::budget;
-use crate::base::{BackoffKind, Feature, Instant, Result, Why, boxed};
+use crate::base::{BackoffKind, Error, Feature, Instant, Result, Why, boxed};
 use crate::call::Call;
 use crate::driver::Io;
 use crate::pd::{BRIEF_PD_TIMEOUT, is_final};
@@ -22,8 +22,8 @@ impl StoreMonitor {
     ///
     /// # Errors
     ///
-    /// [`Error::Unsupported`](crate::Error::Unsupported); or a store may lack it, and PD did not
-    /// list them.
+    /// [`Error::Unsupported`] if a store lacks the feature. Another error if a store may lack it,
+    /// and PD did not list the stores.
     pub(crate) async fn require(self: &Arc<Self>, call: &Call<'_>, feature: Feature) -> Result<()> {
         if self.may_lack(feature) {
             self.list_and_require(call, feature).await
@@ -101,7 +101,8 @@ impl StoreMonitor {
                 stores.table.accept_outdated();
             });
         let renewed = call.wait(Why::Response, renewal).await;
-        Ok(renewed.map_err(|error| error.or_last(|| self.pd.outage_cause()))??)
+        let task_result = renewed.map_err(|error| error.or_last(|| self.pd.outage_cause()))?;
+        task_result.map_err(Error::from)
     }
 
     /// Lists the stores with one request, which concurrent callers share. Returns the time at which
@@ -112,7 +113,8 @@ impl StoreMonitor {
             let mut call = Call::new(&io, &stores.call_options, budget::UNLIMITED);
             let requested_at = io.now();
             let listed = stores.pd.stores_once(&mut call).await?;
-            stores.resolve(&io, stores.table.update(&listed)).await;
+            let missing = stores.table.update(&listed);
+            stores.resolve(&io, missing).await;
             Ok(requested_at)
         });
         list.await?

@@ -33,6 +33,12 @@ struct WaiterList {
     holders: BTreeSet<u64>,
 }
 
+impl WaiterList {
+    fn has_waiter_for(&self, holder: Timestamp) -> bool {
+        self.holders.contains(&holder.as_u64())
+    }
+}
+
 impl LockWaiters {
     /// Whether a store lists a waiter for a lock of `holder`. It uses a list that is in flight or
     /// younger than `age_max`, if there is one. `false` if no list arrives in time.
@@ -44,23 +50,22 @@ impl LockWaiters {
         age_max: Duration,
     ) -> bool {
         let cached = self.lists.lock().get(&id).cloned();
-        let list = match cached.filter(|list| call.now() < list.requested_at + age_max) {
-            Some(list) => Ok(Ok(list)),
-            None => {
-                // The interceptors and statistics of the first caller see the request.
-                let waiters = self.clone();
-                let call_options = call.options().clone();
-                let request = move |io: Io<'static>| async move {
-                    let mut call = Call::new(&io, &call_options, budget::PREWRITE_MS);
-                    let list = Arc::new(request_list(&mut call, &store).await);
-                    waiters.lists.lock().insert(id, list.clone());
-                    list
-                };
-                let response = self.requests.join(call.io(), "lock_waiters", id, request);
-                call.wait(Why::Response, response).await
-            }
+        if let Some(list) = cached.filter(|list| call.now() < list.requested_at + age_max) {
+            return list.has_waiter_for(holder);
+        }
+
+        // The interceptors and statistics of the first caller see the request.
+        let waiters = self.clone();
+        let call_options = call.options().clone();
+        let request = move |io: Io<'static>| async move {
+            let mut call = Call::new(&io, &call_options, budget::PREWRITE_MS);
+            let list = Arc::new(request_list(&mut call, &store).await);
+            waiters.lists.lock().insert(id, list.clone());
+            list
         };
-        matches!(list, Ok(Ok(list)) if list.holders.contains(&holder.as_u64()))
+        let response = self.requests.join(call.io(), "lock_waiters", id, request);
+        let received = call.wait(Why::Response, response).await;
+        matches!(received, Ok(Ok(list)) if list.has_waiter_for(holder))
     }
 }
 

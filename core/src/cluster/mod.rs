@@ -6,7 +6,7 @@
 //! | `region_groups` | grouping keys by region |
 //! | `region_listing` | loading the next regions of a scan |
 //! | `region_refresh` | reloading all regions of a range |
-//! | `region_scan` | a page of PD's regions, without gaps |
+//! | `region_scan` | the regions of ranges; a page of PD's regions, without gaps |
 //! | `replica_search` | reloading the regions that lack a preferred replica |
 //! | `store_monitor`, `store_probes` | resolving stores; probing them |
 //! | `test_reads` | trivial reads that show whether a replica responds, and which one leads |

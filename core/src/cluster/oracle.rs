@@ -77,7 +77,8 @@ impl TimestampSource {
             let before = self.newest();
             match self.pd.timestamp(call).await? {
                 ts if ts > before => break ts,
-                // Drivers compare only the timestamps of one server.
+                // A driver detects a regression only among the timestamps of one server, so a
+                // regression after a change of server is caught here.
                 ts => {
                     boxed(back_off_after_regression(
                         &self.pd,

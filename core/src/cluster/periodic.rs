@@ -103,7 +103,9 @@ impl Cluster {
                         ..Default::default()
                     }));
                 };
-                let listing = schedule.next(io.now(), cluster.activity.take());
+                let now = io.now();
+                let was_used = cluster.activity.take();
+                let listing = schedule.next(now, was_used);
                 // A short interval must not keep a slow PD from ever responding.
                 let limit = interval.max(cluster.call_options.config.pd.timeout);
                 cluster.run_round(&io, listing, io.now() + limit).await;
@@ -140,11 +142,11 @@ impl Cluster {
             let mut delay = KEYSPACE_INTERVAL;
             let mut had_response = true;
             loop {
-                let until = io.now() + delay;
-                io.sleep_until(until, Why::StoreList).await;
+                let due_at = io.now() + delay;
+                io.sleep_until(due_at, Why::StoreList).await;
                 let pd = match if_open(&cluster) {
                     // A timer that ends early means that the driver is closed.
-                    Some(cluster) if io.now() >= until => cluster.pd.clone(),
+                    Some(cluster) if io.now() >= due_at => cluster.pd.clone(),
                     _ => return,
                 };
                 let has_response = pd.reload_keyspace(&io).await;

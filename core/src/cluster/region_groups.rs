@@ -25,34 +25,35 @@ impl RegionLoader {
         keys: &[K],
     ) -> Result<SmallVec<[(Arc<CachedRegion>, Range<usize>); 1]>> {
         let mut groups = SmallVec::new();
-        let mut done = 0;
+        let mut grouped = 0;
         // The keys before this index had no cache miss in the last search.
-        let mut searched = 0;
+        let mut searched_until = 0;
         loop {
-            let cached = self.cache.group(&keys[done..], call.now());
+            let cached = self.cache.group(&keys[grouped..], call.now());
             for (region, indexes) in cached.groups {
-                groups.push((region, indexes.start + done..indexes.end + done));
+                groups.push((region, indexes.start + grouped..indexes.end + grouped));
             }
             let Some(first_miss) = cached.missing else {
                 return Ok(groups);
             };
-            done += first_miss;
+            grouped += first_miss;
 
-            // The first missing region is a shared load; those of the other keys are loaded in one
-            // batch.
-            let key = Key::from(keys[done].as_ref());
+            // The first missing region is loaded alone, so that concurrent callers share the load.
+            let key = Key::from(keys[grouped].as_ref());
             let region = self.locate(call, LookupKey::At(&key)).await?;
-            let rest = keys[done..].iter();
-            let end = done + rest.take_while(|key| region.contains(key.as_ref())).count();
-            groups.push((region, done..end));
-            done = end;
+            let rest = keys[grouped..].iter();
+            let end = grouped + rest.take_while(|key| region.contains(key.as_ref())).count();
+            groups.push((region, grouped..end));
+            grouped = end;
 
-            // A region that is due for a reload leads here, too, even if none is missing.
-            if done >= searched {
-                let search_end = keys.len().min(done + KEYS_PER_SEARCH);
-                let missing = self.missing_ranges(&keys[done..search_end], call.now());
+            // The missing regions of the next keys are loaded in one batch. There may be none: a
+            // region that is only due for a reload counts as a miss above. `searched_until` keeps
+            // each such region from causing another search of the same keys.
+            if grouped >= searched_until {
+                let search_end = keys.len().min(grouped + KEYS_PER_SEARCH);
+                let missing = self.missing_ranges(&keys[grouped..search_end], call.now());
                 if missing.is_empty() {
-                    searched = search_end;
+                    searched_until = search_end;
                 }
                 self.load_ranges(call, missing).await?;
             }

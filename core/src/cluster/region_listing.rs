@@ -31,7 +31,7 @@ pub(crate) struct RegionListing {
     resumes_at: u32,
     /// PD lists only forwards, so a reverse scan lists the keys that share this many bytes with its
     /// position.
-    prefix: u32,
+    prefix_len: u32,
 }
 
 impl RegionListing {
@@ -47,7 +47,7 @@ impl RegionListing {
             return (rest.clone(), limit.clamp(REGIONS_MIN, REGIONS_MAX));
         }
         let end = rest.wire_end();
-        let prefix_len = end.len().saturating_sub(1).min(self.prefix as usize);
+        let prefix_len = end.len().saturating_sub(1).min(self.prefix_len as usize);
         let start = Key::from(&end[..prefix_len]);
         (rest.intersect(&KeyRange::new(start, None)), REGIONS_MAX)
     }
@@ -55,7 +55,7 @@ impl RegionListing {
     /// Makes the next request of a reverse scan at `position` begin above `reached`.
     fn narrow(&mut self, reached: &Key, position: &Key) {
         let shared = common_prefix_len(reached, position);
-        self.prefix = u32::try_from(shared + 1).unwrap_or(u32::MAX);
+        self.prefix_len = u32::try_from(shared + 1).unwrap_or(u32::MAX);
     }
 }
 
@@ -92,18 +92,21 @@ impl RegionLoader {
             return;
         };
 
-        let is_full = found.len() >= limit;
+        // PD lists forwards, so a full response may end before the position of a reverse scan.
+        let may_fall_short = reverse && found.len() >= limit;
         let found: Vec<_> = found.into_iter().filter_map(|it| self.decode(it)).collect();
         let reached = found.last().and_then(|last| last.range.end());
         if let Some((reached, position)) = reached.zip(range.end())
-            && reverse
-            && is_full
+            && may_fall_short
             && reached < position
         {
             // The scan may never get to these regions, so they are not cached.
             listing.narrow(reached, position);
-        } else if self.cache_page(call, found).await.is_err() {
-            return;
+        } else {
+            let cached = self.cache_page(call, found).await;
+            if cached.is_err() {
+                return;
+            }
         }
         listing.resumes_at = listing.ended.saturating_add(1);
     }

@@ -18,7 +18,7 @@ use crate::driver::Io;
 use crate::pd::{PdClient, PdRegion};
 use crate::routing::{
     Buckets, CachedRegion, Flag, GC_REGIONS, InsertMode, Inserted, InvalidReason, Lookup,
-    RegionCache, RegionData, RegionTtl, RegionVerId, adjoin, merge, remaining,
+    RegionCache, RegionData, RegionTtl, RegionVerId, remaining,
 };
 use crate::task::{Dropped, Loads, grace_period};
 use crate::telemetry::metrics::{Measure, RoutingMeasure};
@@ -270,11 +270,10 @@ impl RegionLoader {
             let deadline = io.now() + grace_period(&regions.call_options.config);
             let call = Call::new(&io, &regions.call_options, budget::LOCATE_MS);
             let mut call = call.with_deadline(Some(deadline));
-            if regions
+            let reloaded = regions
                 .load_from_leader(&mut call, &query, KEEP_OLD_VALID)
-                .await
-                .is_err()
-            {
+                .await;
+            if reloaded.is_err() {
                 old.set_flag(Flag::DelayedPending);
             }
         });
@@ -300,8 +299,12 @@ impl RegionLoader {
         let io = call.io();
         let join = || {
             let load = self.start_load(io, id.clone(), query.clone());
-            let last = self.loads.last_cause(&id);
-            let cause = move || last.get().unwrap_or_else(|| self.stores.load_failure());
+            let last_cause = self.loads.last_cause(&id);
+            let cause = move || {
+                last_cause
+                    .get()
+                    .unwrap_or_else(|| self.stores.load_failure())
+            };
             (async { load.await? }, cause)
         };
         let why = Why::Backoff(BackoffKind::RegionMiss);
@@ -339,6 +342,7 @@ impl RegionLoader {
             })
     }
 
+    /// Loads a region from PD's leader and caches it. Retries while the region is unusable.
     async fn load_from_leader(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -356,12 +360,12 @@ impl RegionLoader {
                 }
                 RegionQuery::Ending(end) => self.pd.region_by_end(call, end.as_ref()).await?,
             };
-            let Some(found) = self.decode(found) else {
+            let Some(data) = self.decode(found) else {
                 let cause = Error::pd("BatchScanRegions", "the region is not in the keyspace");
                 call.back_off(BackoffKind::PdRpc, cause).await?;
                 continue;
             };
-            match self.insert(call, found, mode).await {
+            match self.insert(call, data, mode).await {
                 Ok(inserted) => return Ok(inserted.region().clone()),
                 Err(unusable @ Error::Pd { .. }) => {
                     call.back_off(BackoffKind::PdRpc, unusable).await?
@@ -461,8 +465,8 @@ impl RegionLoader {
         region: &CachedRegion,
         latest: u64,
     ) {
-        let known = region.buckets().map_or(0, |buckets| buckets.version());
-        if latest <= known || self.cache.get(region.ver_id()).is_none() {
+        let cached_version = region.buckets().map_or(0, |buckets| buckets.version());
+        if latest <= cached_version || self.cache.get(region.ver_id()).is_none() {
             return;
         }
         let query = RegionQuery::WithBuckets(region.start().clone());
@@ -529,19 +533,16 @@ impl RegionLoader {
         let began = call.now();
         let found = self.pd.region_by_id(call, id).await;
         note_lookup(call, "get_region_by_id", began, found.is_ok());
-        let found = found?;
-        let Some(found) = found
-            .and_then(|found| self.decode(found))
-            .filter(|found| !found.range.is_empty())
-        else {
-            // The region has been merged into another one.
+        let decoded = found?.and_then(|region| self.decode(region));
+        let Some(data) = decoded.filter(|data| !data.range.is_empty()) else {
+            // The region has been merged into another one, or holds none of the caller's keys.
             if let Lookup::Hit(gone) | Lookup::Reload(gone) = self.cache.lookup_id(id, call.now()) {
                 self.invalidate(gone.ver_id(), call.now());
             }
             return Ok(None);
         };
-        let mode = KEEP_OLD_VALID;
-        Ok(Some(self.insert(call, found, mode).await?.region().clone()))
+        let inserted = self.insert(call, data, KEEP_OLD_VALID).await?;
+        Ok(Some(inserted.region().clone()))
     }
 
     /// The region of `key` if it is cached, usable or not.
@@ -549,7 +550,7 @@ impl RegionLoader {
         self.cache.covering(key)
     }
 
-    /// Whether the region of `first` is cached, and does not have `last`.
+    /// Whether the region of `first` is cached, and does not contain `last`.
     pub(crate) fn are_cached_apart(&self, first: &Key, last: &Key) -> bool {
         self.cached(first)
             .is_some_and(|region| !region.contains(last))
@@ -570,52 +571,6 @@ impl RegionLoader {
         let mut sweep_cursor = self.sweep_cursor.lock();
         let next = self.cache.collect(&sweep_cursor, count, now);
         *sweep_cursor = next;
-    }
-
-    /// The regions of sorted, disjoint ranges, in order. (client-go: `BatchLocateKeyRanges`)
-    pub(crate) async fn cover(
-        self: &Arc<Self>,
-        call: &mut Call<'_>,
-        ranges: &[KeyRange],
-    ) -> Result<Vec<Arc<CachedRegion>>> {
-        let cover = self.cache.cover(ranges, call.now());
-        trace(
-            call,
-            TraceEvent::RangesSearched {
-                ranges: ranges.len(),
-                cached: cover.regions.len(),
-                missing: cover.holes.len(),
-            },
-        );
-        let loaded = self.load_ranges(call, cover.holes).await?;
-        let all = merge(cover.regions, loaded);
-        trace(call, TraceEvent::RangesLocated { regions: all.len() });
-        Ok(all)
-    }
-
-    /// The regions of sorted, disjoint ranges, in order. Within a range, each begins where the one
-    /// before it ends.
-    pub(crate) async fn locate_ranges(
-        self: &Arc<Self>,
-        call: &mut Call<'_>,
-        ranges: &[KeyRange],
-    ) -> Result<Vec<Arc<CachedRegion>>> {
-        loop {
-            let regions = self.cover(call, ranges).await?;
-            let is_whole = |range: &KeyRange| {
-                let first =
-                    regions.partition_point(|it| it.end().is_some_and(|end| end <= range.start()));
-                let following = regions[first..].iter().map(|region| region.range());
-                let overlapping = following.take_while(|it| !it.intersect(range).is_empty());
-                adjoin(range, overlapping)
-            };
-            if ranges.iter().all(is_whole) {
-                return Ok(regions);
-            }
-            let why = "regions have changed, or have no available peers";
-            let cause = Error::pd("BatchScanRegions", why);
-            call.back_off(BackoffKind::RegionMiss, cause).await?;
-        }
     }
 
     /// Splits a range into the part in its first `limit` regions and the rest. Always queries PD,
@@ -666,15 +621,15 @@ impl RegionLoader {
         boxed(async move {
             let mut loaded = Vec::new();
             let mut reached = Key::EMPTY;
-            for ranges in ranges.chunks(RANGES_PER_SCAN) {
-                let mut left = remaining(ranges, Some(&reached));
-                while !left.is_empty() {
-                    let page = self.load_page(call, &left, PAGE).await?;
+            for chunk in ranges.chunks(RANGES_PER_SCAN) {
+                let mut unloaded = remaining(chunk, Some(&reached));
+                while !unloaded.is_empty() {
+                    let page = self.load_page(call, &unloaded, PAGE).await?;
                     loaded.extend(page.regions);
                     let Some(end) = page.end else {
                         return Ok(loaded);
                     };
-                    left = remaining(&left, Some(&end));
+                    unloaded = remaining(&unloaded, Some(&end));
                     reached = end;
                 }
             }

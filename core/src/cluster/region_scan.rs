@@ -1,15 +1,62 @@
-//! Scans PD's regions until a response has no gap. (client-go: `batchScanRegions`)
+//! Locates the regions of ranges, and scans PD's regions until a response has no gap. (client-go:
+//! `batchScanRegions`)
 
 use std::sync::Arc;
 
 use super::region_loader::{RegionLoader, trace};
 use crate::base::{BackoffKind, Error, KeyRange, Result};
 use crate::call::Call;
-use crate::routing::{CachedRegion, RegionData, covers};
+use crate::routing::{CachedRegion, RegionData, adjoin, covers, merge};
 use crate::telemetry::metrics::RoutingMeasure;
 use crate::telemetry::trace::TraceEvent;
 
 impl RegionLoader {
+    /// The regions of sorted, disjoint ranges, in order. (client-go: `BatchLocateKeyRanges`)
+    pub(crate) async fn cover(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        ranges: &[KeyRange],
+    ) -> Result<Vec<Arc<CachedRegion>>> {
+        let cover = self.cache.cover(ranges, call.now());
+        trace(
+            call,
+            TraceEvent::RangesSearched {
+                ranges: ranges.len(),
+                cached: cover.regions.len(),
+                missing: cover.holes.len(),
+            },
+        );
+        let loaded = self.load_ranges(call, cover.holes).await?;
+        let all = merge(cover.regions, loaded);
+        trace(call, TraceEvent::RangesLocated { regions: all.len() });
+        Ok(all)
+    }
+
+    /// The regions of sorted, disjoint ranges, in order. Within a range, each begins where the one
+    /// before it ends.
+    pub(crate) async fn locate_ranges(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        ranges: &[KeyRange],
+    ) -> Result<Vec<Arc<CachedRegion>>> {
+        loop {
+            let regions = self.cover(call, ranges).await?;
+            let is_whole = |range: &KeyRange| {
+                let first =
+                    regions.partition_point(|it| it.end().is_some_and(|end| end <= range.start()));
+                let following = regions[first..].iter().map(|region| region.range());
+                let overlapping = following.take_while(|it| !it.intersect(range).is_empty());
+                adjoin(range, overlapping)
+            };
+            if ranges.iter().all(is_whole) {
+                return Ok(regions);
+            }
+            let why = "regions have changed, or have no available peers";
+            let cause = Error::pd("BatchScanRegions", why);
+            call.back_off(BackoffKind::RegionMiss, cause).await?;
+        }
+    }
+
     /// Returns the first regions of sorted, disjoint ranges, `limit` at most, without caching them.
     /// They leave no gap in the ranges. Some may hold none of the caller's keys.
     pub(crate) async fn scan_page(
@@ -30,10 +77,10 @@ impl RegionLoader {
             let found: Vec<RegionData> = found.collect();
             let found_ranges: Vec<KeyRange> = found.iter().map(|data| data.range.clone()).collect();
             let end = found_ranges.last().and_then(KeyRange::end);
-            let is_before = end
+            let ends_before_ranges = end
                 .zip(ranges.first())
                 .is_some_and(|(end, first)| end <= first.start());
-            if !is_before && covers(ranges, &found_ranges, Some(limit)) {
+            if !ends_before_ranges && covers(ranges, &found_ranges, Some(limit)) {
                 return Ok(found);
             }
             // A region that was split or merged has sent PD no heartbeat since.

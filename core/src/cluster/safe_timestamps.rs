@@ -39,10 +39,15 @@ pub(crate) struct SafeTimestamps {
     stores: Arc<StoreMonitor>,
     call_options: Arc<CallOptions>,
     cache: Mutex<SafeTimestampCache>,
+    /// The refresh of the stores' timestamps in flight.
     refreshes: Arc<Loads<(), Result<()>>>,
+    /// The request for PD's minimum of the cluster in flight.
     cluster_refreshes: Arc<Loads<(), ()>>,
+    /// Refreshes the stores' timestamps while stale reads are in use.
     refresher: Arc<Refresher>,
+    /// Refreshes PD's minimum of the cluster while stale reads are in use.
     cluster_refresher: Arc<Refresher>,
+    /// The request for PD's list of the stores in flight.
     lists: Arc<Flights<(), ()>>,
     /// The requests with a long timeout, by the id of their store.
     long_queries: Arc<Flights<u64, ()>>,
@@ -127,7 +132,9 @@ impl SafeTimestamps {
         if zone.is_some() || !self.call_options.config.oracle.safe_timestamps_from_pd {
             return self.minimum_of_stores(call, zone).await;
         }
-        let stores_minimum = if self.refresh_cluster(call).await {
+        self.refresh_cluster(call).await;
+        let stores_minimum = if self.has_minimum_from_pd() {
+            // The stores are not queried. With zero, PD's minimum is the result below.
             Ok(Timestamp::ZERO)
         } else {
             self.minimum_of_stores(call, None).await
@@ -139,9 +146,8 @@ impl SafeTimestamps {
         Ok(minimum)
     }
 
-    /// Requests PD's minimum of the cluster, unless that was done recently. Returns whether PD had
-    /// one.
-    async fn refresh_cluster(self: &Arc<Self>, call: &Call<'_>) -> bool {
+    /// Requests PD's minimum of the cluster, unless that was done recently.
+    async fn refresh_cluster(self: &Arc<Self>, call: &Call<'_>) {
         let last_query = self.cache.lock().last_cluster_query;
         let is_old = |at| call.now().since(at) >= TTL && !self.cluster_refresher.is_running();
         if last_query.is_none_or(|query| is_old(query.ended_at)) {
@@ -150,7 +156,6 @@ impl SafeTimestamps {
                 .wait(Why::Response, self.start_cluster_refresh(call.io()))
                 .await;
         }
-        self.has_minimum_from_pd()
     }
 
     fn has_minimum_from_pd(&self) -> bool {
@@ -194,8 +199,8 @@ impl SafeTimestamps {
         zone: Option<&str>,
     ) -> Result<Timestamp> {
         let refreshed_at = self.cache.lock().refreshed_at;
-        if refreshed_at.is_none_or(|at| call.now().since(at) >= TTL && !self.refresher.is_running())
-        {
+        let is_old = |at| call.now().since(at) >= TTL && !self.refresher.is_running();
+        if refreshed_at.is_none_or(is_old) {
             let cause = || {
                 let store = self.cache.lock().in_flight.first().cloned();
                 store.map_or_else(|| self.pd.outage_cause(), |store| store.timeout_error())
@@ -210,7 +215,7 @@ impl SafeTimestamps {
                 refreshed?;
             }
         }
-        minimum(self.cache.lock().stores.values(), zone)
+        minimum_in_zone(self.cache.lock().stores.values(), zone)
     }
 
     fn start_refresh(
@@ -368,28 +373,31 @@ impl Cluster {
         zone: Option<&str>,
     ) -> Result<Timestamp> {
         let minimum = self.safe_timestamps.minimum(call, zone).await?;
-        let is_for_reads = self.stale_reads.is_running();
-        if is_for_reads {
+        let has_stale_reads = self.stale_reads.is_running();
+        if has_stale_reads {
             self.keep_safe_timestamps_current(call.io(), zone);
         }
         let mut cache = self.safe_timestamps.cache.lock();
-        if !is_for_reads {
+        if !has_stale_reads {
             cache.returned = cache.returned.max(minimum);
         }
-        // A read above the newest timestamp from PD would wait for another one.
+        // A read above the newest timestamp from PD would have to wait for a new one, so the result
+        // is capped. The cap is never below a result that was returned without stale reads.
         Ok(minimum.min(self.oracle.newest().max(cache.returned)))
     }
 
     fn keep_safe_timestamps_current(self: &Arc<Self>, io: &Io<'_>, zone: Option<&str>) {
-        let safe = &self.safe_timestamps;
+        let timestamps = &self.safe_timestamps;
         let queries_pd = zone.is_none() && self.call_options.config.oracle.safe_timestamps_from_pd;
-        if queries_pd && safe.cluster_refresher.on_repeated_use(io.now()) {
-            safe.cluster_refresher
+        if queries_pd && timestamps.cluster_refresher.on_repeated_use(io.now()) {
+            timestamps
+                .cluster_refresher
                 .start(io, "safe_timestamps", self, refresh_cluster_if_due);
         }
-        let needs_stores = !queries_pd || !safe.has_minimum_from_pd();
-        if needs_stores && safe.refresher.on_repeated_use(io.now()) {
-            safe.refresher
+        let needs_stores = !queries_pd || !timestamps.has_minimum_from_pd();
+        if needs_stores && timestamps.refresher.on_repeated_use(io.now()) {
+            timestamps
+                .refresher
                 .start(io, "safe_timestamps", self, refresh_stores_if_due);
         }
     }
@@ -434,7 +442,7 @@ fn newest(previous: Option<Result<Timestamp>>, response: Result<Timestamp>) -> R
 
 /// The minimum of the stores in a zone, or of all. Stores that report zero are ignored; if all do,
 /// the result is zero.
-fn minimum<'a>(
+fn minimum_in_zone<'a>(
     stores: impl Iterator<Item = &'a StoreSafeTs>,
     zone: Option<&str>,
 ) -> Result<Timestamp> {
@@ -472,7 +480,7 @@ mod tests {
     fn of_two(first: u64, second: u64, zone: Option<&str>) -> Result<u64> {
         let stores = [("z1", first), ("z2", second)];
         let stores = stores.map(|(zone, safe_ts)| store_in(zone, Ok(safe_ts.into())));
-        minimum(stores.iter(), zone).map(Timestamp::as_u64)
+        minimum_in_zone(stores.iter(), zone).map(Timestamp::as_u64)
     }
 
     #[test]
@@ -492,8 +500,8 @@ mod tests {
             store_in("z1", Ok(7.into())),
             store_in("z2", Err(Error::Closed)),
         ];
-        assert_eq!(minimum(stores.iter(), Some("z1")), Ok(7.into()));
-        assert_eq!(minimum(stores.iter(), None), Err(Error::Closed));
+        assert_eq!(minimum_in_zone(stores.iter(), Some("z1")), Ok(7.into()));
+        assert_eq!(minimum_in_zone(stores.iter(), None), Err(Error::Closed));
     }
 
     #[test]

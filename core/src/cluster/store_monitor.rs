@@ -37,9 +37,11 @@ pub(crate) struct StoreMonitor {
     pub(crate) table: StoreTable,
     pub(super) pd: Arc<PdClient>,
     pub(super) call_options: Arc<CallOptions>,
+    /// The request for all stores in flight. Its result is the time at which it was sent.
     pub(super) lists: Arc<Loads<(), Result<Instant>>>,
     /// The wait for a new list after the client has been idle.
     pub(super) renewals: Arc<Flights<(), ()>>,
+    /// The requests for single stores in flight, by the id of the store.
     loads: Arc<Loads<u64, Result<()>>>,
     /// The probes in flight, by their store.
     pub(super) probes: Arc<Flights<(u64, ProbeKind), Liveness>>,
@@ -118,9 +120,8 @@ impl StoreMonitor {
         let join = || {
             let load = self.resolve_one(call.io(), id);
             let last_cause = self.loads.last_cause(&id);
-            (load, move || {
-                last_cause.get().unwrap_or_else(|| self.pd.outage_cause())
-            })
+            let cause = move || last_cause.get().unwrap_or_else(|| self.pd.outage_cause());
+            (load, cause)
         };
         call.wait_for_lookup(Why::Response, join).await
     }

@@ -20,7 +20,8 @@ use crate::base::{Instant, Result, TransportError, Why, boxed, earliest};
 use crate::call::Call;
 use crate::driver::{Io, Rpc};
 use crate::health::{
-    self, AvoidReason, AvoidanceChange, LONG_CHECK_FACTOR, LivenessChange, NeededProbe, Signal,
+    self, AvoidDescription, AvoidReason, AvoidanceChange, LONG_CHECK_FACTOR, LivenessChange,
+    NeededProbe, Signal,
 };
 use crate::pd::BRIEF_PD_TIMEOUT;
 use crate::routing::{Liveness, ResolveState, StoreEntry};
@@ -38,7 +39,7 @@ const PROBE_DELAY_NEEDED: Duration = Duration::from_secs(1);
 const PROBE_DELAY_IN_USE: Duration = Duration::from_secs(10);
 /// The longest delay between probes, which only an idle client reaches.
 const PROBE_DELAY_MAX: Duration = Duration::from_secs(60);
-/// The least interval between the tests that late reads cause at one store.
+/// The least interval between the tests that overdue reads cause at one store.
 const READ_TEST_INTERVAL: Duration = Duration::from_secs(1);
 /// The time for which a store has to meet the limit of the test that it has failed. That limit may
 /// come from one caller with a short timeout, and be below the usual latency of the store.
@@ -84,7 +85,7 @@ impl StoreMonitor {
             stores.probe(&io, &store).await;
         });
         if !call.may_back_off() {
-            // The request reports a deadline that has passed.
+            // If the deadline passes during this wait, the caller's request reports that.
             let _ = call.wait(Why::StoreProbe, done.wait()).await;
         }
     }
@@ -97,9 +98,11 @@ impl StoreMonitor {
         store: &Arc<StoreEntry>,
     ) {
         let now = call.now();
-        if store.liveness() == Liveness::Unreachable
-            && store.claim_probe(now, PROBE_DELAY_MIN).is_some()
-        {
+        if store.liveness() != Liveness::Unreachable {
+            return;
+        }
+        let due = store.claim_probe(now, PROBE_DELAY_MIN);
+        if due.is_some() {
             let end = earliest(call.deadline(), Some(now + PROBE_DELAY_MIN));
             let probe = self.probe(call.io(), store);
             let _ = until(call.io(), end, Why::StoreProbe, probe).await;
@@ -119,14 +122,18 @@ impl StoreMonitor {
     /// Probes the stores that are not healthy and had no probe lately, in the background.
     pub(super) fn probe_unhealthy(self: &Arc<Self>, io: &Io<'_>) {
         for store in self.table.all() {
-            if store.health().needed_probe(io.now()) == Some(NeededProbe::Feedback)
-                || store.claim_probe(io.now(), PROBE_DELAY_IN_USE).is_some()
-            {
-                let stores = self.clone();
-                io.spawn("ask_for_health", move |io| async move {
-                    stores.send_needed_probe(&io, &store).await;
-                });
+            // A slow store gets a request for feedback in every round. Other probes are claimed,
+            // since requests and the store's watch task send them too.
+            if store.health().needed_probe(io.now()) != Some(NeededProbe::Feedback) {
+                let due = store.claim_probe(io.now(), PROBE_DELAY_IN_USE);
+                if due.is_none() {
+                    continue;
+                }
             }
+            let stores = self.clone();
+            io.spawn("ask_for_health", move |io| async move {
+                stores.send_needed_probe(&io, &store).await;
+            });
         }
     }
 
@@ -224,8 +231,8 @@ impl StoreMonitor {
         let now = io.now();
         let usual = self.call_options.config.stores.liveness_timeout;
         let end = (store.health().check_timeout(usual, now) > usual).then(|| now + usual);
-        let found = until(io, end, Why::StoreProbe, self.probe(io, store)).await;
-        found.unwrap_or_else(|_| store.liveness())
+        let probed = until(io, end, Why::StoreProbe, self.probe(io, store)).await;
+        probed.unwrap_or_else(|_| store.liveness())
     }
 
     /// Starts a health check that distinguishes a slow store from a dead one. The short checks go
@@ -237,7 +244,8 @@ impl StoreMonitor {
                 .check_health(&io, &store, usual.saturating_mul(LONG_CHECK_FACTOR))
                 .await;
             stores.observe(&io, &store, signal);
-            // The store may have been paused, and be fast again. Its checks are then short again.
+            // A store that was only paused is fast again. If it passes another check quickly, its
+            // checks get the usual timeout again.
             if store.health().check_timeout(usual, io.now()) > usual {
                 stores.probe(&io, &store).await;
             }
@@ -284,7 +292,7 @@ impl StoreMonitor {
         let stores = self.clone();
         let store = store.clone();
         let key = (store.id(), kind);
-        let found = self
+        let probed = self
             .probes
             .join(io, "probe_store", key, move |io| async move {
                 // A store that hangs is reported once, as unreachable or as avoided.
@@ -292,7 +300,7 @@ impl StoreMonitor {
                 probe(stores, io, store.clone()).await;
                 store.liveness()
             });
-        boxed(async { found.await.unwrap_or(Liveness::Unknown) })
+        boxed(async { probed.await.unwrap_or(Liveness::Unknown) })
     }
 
     /// Sends a health check, and returns its result.
@@ -378,11 +386,11 @@ impl StoreMonitor {
         let address = store.meta().address.clone();
         match change {
             AvoidanceChange::Began(reason) => {
-                if let Some((label, reason)) = reason.label_and_text() {
+                if let Some(AvoidDescription { label, text }) = reason.description() {
                     io.report(&Event::StoreAvoided {
                         store: id,
                         address,
-                        reason,
+                        reason: text,
                     });
                     io.note(RoutingMeasure::Invalidation(label));
                 }

@@ -78,6 +78,7 @@ impl StoreMonitor {
         while let Some(response) = responses.next().await {
             match response {
                 FoundLeader::Confirmed(_) => return response,
+                // The named peer has a query of its own, whose response decides.
                 FoundLeader::Named(index) if queried.contains(&index) => {}
                 FoundLeader::Named(index) if index != suspect => {
                     queried.push(index);
@@ -113,18 +114,20 @@ impl StoreMonitor {
     /// Whether a store exceeds the limit of a test, and also twice the time in which the other
     /// replicas respond. Without a leader, no replica can serve the read, so no store fails.
     pub(super) async fn fails_test(&self, io: &Io<'_>, test: &ReadTest) -> bool {
-        let own = self.test_read(io, &test.region, test.index, TestReadKind::Replica);
+        let own_read = self.test_read(io, &test.region, test.index, TestReadKind::Replica);
         let others_are_faster = async {
             sleep(io, test.limit, Why::StoreProbe).await.ok()?;
             let queried_at = io.now();
             if self.find_leader(io, &test.region, test.index).await <= FoundLeader::Unknown {
                 return None;
             }
-            let rest = io.now().since(queried_at).saturating_sub(test.limit);
-            sleep(io, rest, Why::StoreProbe).await.ok()
+            // The store has had the limit and the time of the query. If the query took longer than
+            // the limit, the store gets the difference too, which makes twice that time in total.
+            let extra_time = io.now().since(queried_at).saturating_sub(test.limit);
+            sleep(io, extra_time, Why::StoreProbe).await.ok()
         };
         matches!(
-            select(pin!(own), pin!(others_are_faster)).await,
+            select(pin!(own_read), pin!(others_are_faster)).await,
             Either::Right((Some(()), _))
         )
     }

@@ -73,15 +73,16 @@ pub(crate) enum Signal {
     Feedback(Duration),
     /// A test read has got no response in time, although other stores respond.
     TestFailed,
+    /// A test read has got a response in time.
     TestPassed,
+    /// The health check that `began` at this time has failed. `found` is never `Reachable`.
     CheckFailed {
         found: Liveness,
         cause: Error,
         began: Instant,
     },
-    CheckPassed {
-        began: Instant,
-    },
+    /// The health check that `began` at this time has passed.
+    CheckPassed { began: Instant },
     /// The store was removed from the cluster, and is back. No task probes it any more.
     Rejoined,
 }
@@ -97,7 +98,7 @@ pub(crate) enum LivenessChange {
     Back(Duration),
 }
 
-/// A change in the avoidance of a store that the log does not have yet.
+/// A change in the avoidance of a store that has not been reported yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AvoidanceChange {
     Began(AvoidReason),
@@ -220,7 +221,8 @@ impl HealthMachine {
             Signal::Feedback(elapsed) => self.slowness.on_feedback(elapsed, now),
             Signal::TestFailed => self.is_unresponsive = true,
             Signal::TestPassed => self.is_unresponsive = false,
-            // Checks with different timeouts overlap, and a slow store passes only the long one.
+            // Checks with different timeouts overlap, and a slow store passes only the long one. So
+            // a failure is ignored if another check has passed since the failed one began.
             Signal::CheckFailed {
                 found,
                 cause,
@@ -299,7 +301,9 @@ impl HealthMachine {
         };
 
         let since = self.reported.map_or(now, |reported| reported.since);
-        if reason == self.reported.map(|it| it.reason) || reason == Some(AvoidReason::Failed) {
+        let is_reported = reason == self.reported.map(|it| it.reason);
+        // A failed health check is reported as an outage.
+        if is_reported || reason == Some(AvoidReason::Failed) {
             return None;
         }
         self.reported = reason.map(|reason| ReportedAvoidance { reason, since });

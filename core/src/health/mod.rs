@@ -28,7 +28,7 @@ use machine::State;
 pub(crate) use machine::{
     AccessKind, AvoidanceChange, DueProbe, LONG_CHECK_FACTOR, LivenessChange, NeededProbe, Signal,
 };
-pub(crate) use slowness::AvoidReason;
+pub(crate) use slowness::{AvoidDescription, AvoidReason};
 
 /// The health of one store, shared by all that send requests to it.
 #[derive(Debug, Default)]
@@ -206,9 +206,12 @@ impl StoreHealth {
 /// Compares the mean read latencies of the stores, marks the slow stores, and resets the read
 /// counters for the next round.
 pub(crate) fn end_latency_round<'a>(stores: impl Iterator<Item = &'a StoreHealth>, now: Instant) {
-    let means: Vec<_> = stores
-        .filter_map(|store| Some((store, store.take_mean_latency()?)))
-        .collect();
+    let mut means = Vec::new();
+    for store in stores {
+        if let Some(mean) = store.take_mean_latency() {
+            means.push((store, mean));
+        }
+    }
     let typical = slowness::median(means.iter().map(|(_, mean)| *mean).collect());
     for (store, mean) in means {
         store.on(Signal::Latency { mean, typical }, now);

@@ -27,26 +27,35 @@ pub(crate) enum AvoidReason {
     Unresponsive,
 }
 
+/// The description of an [`AvoidReason`] in reports.
+pub(crate) struct AvoidDescription {
+    /// The name in metrics.
+    pub(crate) label: &'static str,
+    /// The text in the log.
+    pub(crate) text: &'static str,
+}
+
 impl AvoidReason {
-    /// The name in metrics, and the text in the log. A failure is reported as an outage instead.
-    pub(crate) fn label_and_text(self) -> Option<(&'static str, &'static str)> {
-        Some(match self {
-            Self::Failed => return None,
-            Self::Busy => ("avoid_store_busy", "it refuses requests as busy"),
-            Self::LeaderLeft => (
+    /// The description in reports. `None` for a failure, which is reported as an outage instead.
+    pub(crate) fn description(self) -> Option<AvoidDescription> {
+        let describe = |label, text| Some(AvoidDescription { label, text });
+        match self {
+            Self::Failed => None,
+            Self::Busy => describe("avoid_store_busy", "it refuses requests as busy"),
+            Self::LeaderLeft => describe(
                 "avoid_store_leader_left",
                 "requests got no response, and another store has taken over their region",
             ),
-            Self::SlowScore => ("avoid_store_slow_score", "it reports a high slow score"),
-            Self::Latency => (
+            Self::SlowScore => describe("avoid_store_slow_score", "it reports a high slow score"),
+            Self::Latency => describe(
                 "avoid_store_latency",
                 "its reads take much longer than usual",
             ),
-            Self::Unresponsive => (
+            Self::Unresponsive => describe(
                 "avoid_store_unresponsive",
                 "it does not respond to a test read in time, and other stores do",
             ),
-        })
+        }
     }
 }
 
@@ -60,14 +69,15 @@ pub(super) fn median(mut means: Vec<Duration>) -> Option<Duration> {
 /// The signals that a store is slow.
 #[derive(Debug, Default)]
 pub(super) struct SlownessSignals {
+    /// The time until which the store counts as slow because of `marked_for`.
     marked_until: Instant,
     marked_for: Option<AvoidReason>,
     /// The time until which the store counts as slow because of its read latency.
-    late_until: Instant,
+    high_latency_until: Instant,
     /// The latency threshold that the store last exceeded.
-    late_threshold: Duration,
+    latency_threshold: Duration,
     /// The store's read latency in rounds below the threshold.
-    usual: Option<Duration>,
+    usual_latency: Option<Duration>,
     score: Option<ScoreReport>,
 }
 
@@ -81,7 +91,7 @@ struct ScoreReport {
 impl SlownessSignals {
     pub(super) fn slow_until(&self) -> Instant {
         self.marked_until
-            .max(self.late_until)
+            .max(self.high_latency_until)
             .max(self.score_until())
     }
 
@@ -91,7 +101,7 @@ impl SlownessSignals {
         if now < self.score_until() {
             return Some(AvoidReason::SlowScore);
         }
-        if now < self.late_until {
+        if now < self.high_latency_until {
             return Some(AvoidReason::Latency);
         }
         if now < self.marked_until {
@@ -102,12 +112,12 @@ impl SlownessSignals {
 
     /// Whether the client's own signals mark the store as slow, whatever its score.
     pub(super) fn is_slow_by_client_signals(&self, now: Instant) -> bool {
-        now < self.marked_until.max(self.late_until)
+        now < self.marked_until.max(self.high_latency_until)
     }
 
     /// Whether to request health feedback. Reads avoid a slow store, so they can't show a recovery.
     pub(super) fn needs_feedback(&self, now: Instant) -> bool {
-        now < self.late_until.max(self.score_until())
+        now < self.high_latency_until.max(self.score_until())
     }
 
     pub(super) fn score(&self) -> Option<u8> {
@@ -115,7 +125,8 @@ impl SlownessSignals {
     }
 
     pub(super) fn mark(&mut self, reason: AvoidReason, now: Instant) {
-        // The first reason stays, so that the log does not alternate between two.
+        // The first reason stays, so that the log does not alternate between two. `Failed` is not
+        // logged as an avoidance, so any other reason replaces it.
         if now >= self.marked_until || self.marked_for == Some(AvoidReason::Failed) {
             self.marked_for = Some(reason);
         }
@@ -144,27 +155,30 @@ impl SlownessSignals {
         self.score = Some(ScoreReport { score, at: now });
     }
 
+    /// Marks the store as slow if the `mean` latency of its reads is far above the `typical` one of
+    /// all stores or, without that, above its own usual latency.
     pub(super) fn on_latency_round(
         &mut self,
         mean: Duration,
         typical: Option<Duration>,
         now: Instant,
     ) {
-        let late_threshold = match typical.or(self.usual) {
-            Some(typical) => (typical * LATE_FACTOR).max(typical + LATE_MIN),
-            None => LATE_ALWAYS,
+        let latency_threshold = match typical.or(self.usual_latency) {
+            Some(typical) => (typical * HIGH_LATENCY_FACTOR).max(typical + HIGH_LATENCY_MARGIN),
+            None => HIGH_LATENCY_ABSOLUTE,
         };
-        if mean >= late_threshold.min(LATE_ALWAYS) {
-            self.late_threshold = late_threshold;
-            self.late_until = now + LATE_MARK;
+        if mean >= latency_threshold.min(HIGH_LATENCY_ABSOLUTE) {
+            self.latency_threshold = latency_threshold;
+            self.high_latency_until = now + HIGH_LATENCY_MARK;
         } else {
-            self.usual = Some(self.usual.map_or(mean, |usual| (usual + mean) / 2));
+            self.usual_latency = Some(self.usual_latency.map_or(mean, |usual| (usual + mean) / 2));
         }
     }
 
+    /// Extends the mark for high latency if a request for health feedback was slow too.
     pub(super) fn on_feedback(&mut self, elapsed: Duration, now: Instant) {
-        if now < self.late_until && elapsed >= self.late_threshold {
-            self.late_until = now + LATE_MARK;
+        if now < self.high_latency_until && elapsed >= self.latency_threshold {
+            self.high_latency_until = now + HIGH_LATENCY_MARK;
         }
     }
 }
@@ -181,10 +195,10 @@ const SCORE_POINT: Duration = Duration::from_secs(3);
 const SLOW_MARK: Duration = Duration::from_secs(15);
 
 /// A slow store has at least this multiple of the typical latency.
-const LATE_FACTOR: u32 = 3;
+const HIGH_LATENCY_FACTOR: u32 = 3;
 /// A slow store also exceeds the typical latency by at least this much.
-const LATE_MIN: Duration = Duration::from_millis(10);
+const HIGH_LATENCY_MARGIN: Duration = Duration::from_millis(10);
 /// A latency that is slow whatever the typical one is.
-const LATE_ALWAYS: Duration = Duration::from_secs(30);
+const HIGH_LATENCY_ABSOLUTE: Duration = Duration::from_secs(30);
 /// The time for which high latency marks a store as slow: the same as for a score of 100.
-const LATE_MARK: Duration = Duration::from_secs(60);
+const HIGH_LATENCY_MARK: Duration = Duration::from_secs(60);

@@ -43,16 +43,20 @@ impl Access {
         refusals.keyspace.is_some() && refusals.checked_at.is_none_or(is_old)
     }
 
-    /// Records the result of a check that ended at `at`. Without a response, the last state holds.
+    /// Records the result of a check that ended at `at`. `Ok` has the refusal if the keyspace can't
+    /// be used. With `Err`, the check itself has failed, and the last state holds.
     /// Returns an event if the keyspace has become available or unavailable.
     pub(super) fn on_keyspace_checked(
         &self,
         at: Instant,
-        refusal: Result<Option<Error>>,
+        checked: Result<Option<Error>>,
     ) -> Option<Event> {
         self.change(|refusals| {
             refusals.checked_at = Some(at);
-            let before = std::mem::replace(&mut refusals.keyspace, refusal.ok()?);
+            let Ok(refusal) = checked else {
+                return None;
+            };
+            let before = std::mem::replace(&mut refusals.keyspace, refusal);
             match (before, refusals.keyspace.clone()) {
                 (None, Some(cause)) => Some(Event::KeyspaceUnavailable { cause }),
                 (Some(_), None) => Some(Event::KeyspaceAvailable),

@@ -1,4 +1,4 @@
-//! Asks PD for the state of the client's keyspace, and its endpoints for their cluster.
+//! Queries PD for the state of the client's keyspace, and its endpoints for their cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,13 +66,10 @@ impl PdClient {
         round_trip: Duration,
         connect_deadline: Instant,
     ) -> Result<()> {
-        let (own, others, has_skipped) = {
-            let members = self.discovery.snapshot();
-            let others: Vec<_> = members.unconfirmed().cloned().collect();
-            let own = members.confirmed_endpoint().clone();
-            (own, others, members.has_skipped_endpoint())
-        };
-        if others.is_empty() {
+        let members = self.discovery.snapshot();
+        let confirmed = members.confirmed_endpoint().clone();
+        let unconfirmed: Vec<_> = members.unconfirmed().cloned().collect();
+        if unconfirmed.is_empty() {
             return Ok(());
         }
 
@@ -80,12 +77,13 @@ impl PdClient {
         let checks = Arc::<Flight<()>>::default();
         checks.spawn(io, "check_endpoints", async move |io| {
             let call = Call::new(&io, &pd.call_options, budget::UNLIMITED);
-            join_all(others.iter().map(|url| pd.check_endpoint(&call, &own, url))).await;
+            let urls = unconfirmed.iter();
+            join_all(urls.map(|url| pd.check_endpoint(&call, &confirmed, url))).await;
         });
 
         let response_time = (2 * round_trip).min(self.call_options.config.pd.timeout);
         let mut deadline = io.now() + response_time + ENDPOINTS_GRACE;
-        if has_skipped {
+        if members.has_skipped_endpoint() {
             deadline = deadline.max(io.began() + EARLIER_ENDPOINT_WAIT);
         }
         deadline = deadline.min(io.now() + connect_deadline.since(io.now()) / 2);
@@ -93,12 +91,12 @@ impl PdClient {
         self.access.check()
     }
 
-    async fn check_endpoint(&self, call: &Call<'_>, own: &str, url: &Arc<str>) {
+    async fn check_endpoint(&self, call: &Call<'_>, confirmed: &str, url: &Arc<str>) {
         let queried = self.query_cluster(call, url).await;
         if let Err(Error::ClusterIdMismatch { expected, got, .. }) = queried {
             let error = Error::invalid_argument(format!(
-                "the PD endpoints belong to different clusters: {own} to cluster {expected}, and \
-                 {url} to cluster {got}; pass the members of one"
+                "the PD endpoints belong to different clusters: {confirmed} to cluster \
+                 {expected}, and {url} to cluster {got}; pass the members of one"
             ));
             self.access.on_other_cluster(error);
         }

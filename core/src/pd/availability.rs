@@ -43,9 +43,11 @@ impl Availability {
             if state.has_served {
                 return false;
             }
+            let is_new = state.outage.is_none();
             let since = state.outage.as_ref().map_or(now, |outage| outage.since);
             let cause = cause.clone();
-            state.outage.replace(Outage { since, cause }).is_none()
+            state.outage = Some(Outage { since, cause });
+            is_new
         })
     }
 

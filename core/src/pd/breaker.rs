@@ -16,11 +16,11 @@ use crate::base::{CircuitBreaker, Error, Instant, TransportError};
 /// The state, and the results of the requests in it.
 #[derive(Debug, Default)]
 pub(super) struct Breaker {
-    phase: BreakerState,
+    state: BreakerState,
     since: Instant,
     /// The number of states before this one. Results of requests that were sent in an earlier state
     /// don't count.
-    number: u64,
+    generation: u64,
     admitted: u32,
     succeeded: u32,
     failed: u32,
@@ -35,18 +35,18 @@ enum BreakerState {
 }
 
 impl Breaker {
-    /// Moves to the next state if that is due, and then admits a request. Returns the number to
-    /// pass to `on_result`, or `None` if the request must not be sent.
+    /// Moves to the next state if that is due, and then admits a request. Returns the generation
+    /// to pass to `on_result`, or `None` if the request must not be sent.
     pub(super) fn admit(&mut self, config: &CircuitBreaker, now: Instant) -> Option<u64> {
         if let Some(next) = self.next_state(config, now) {
             *self = Breaker {
-                phase: next,
+                state: next,
                 since: now,
-                number: self.number + 1,
+                generation: self.generation + 1,
                 ..Breaker::default()
             };
         }
-        let may_send = match self.phase {
+        let may_send = match self.state {
             BreakerState::Closed => true,
             BreakerState::Open => false,
             BreakerState::HalfOpen => self.admitted < config.probes,
@@ -55,13 +55,13 @@ impl Breaker {
             return None;
         }
         self.admitted += 1;
-        Some(self.number)
+        Some(self.generation)
     }
 
     /// The state that begins now.
     fn next_state(&self, config: &CircuitBreaker, now: Instant) -> Option<BreakerState> {
         let has_lasted = |time| now.since(self.since) >= time;
-        match self.phase {
+        match self.state {
             BreakerState::Closed if !has_lasted(config.window) => None,
             BreakerState::Closed => {
                 let ended = u64::from(self.succeeded) + u64::from(self.failed);
@@ -87,9 +87,9 @@ impl Breaker {
         }
     }
 
-    /// Records the result of a request that was admitted with this number.
-    pub(super) fn on_result(&mut self, number: u64, is_overloaded: bool) {
-        if number == self.number {
+    /// Records the result of a request that was admitted in this generation.
+    pub(super) fn on_result(&mut self, generation: u64, is_overloaded: bool) {
+        if generation == self.generation {
             if is_overloaded {
                 self.failed = self.failed.saturating_add(1);
             } else {
@@ -142,8 +142,8 @@ mod tests {
     fn after_window(succeeded: u32, failed: u32) -> Breaker {
         let mut breaker = Breaker::default();
         for n in 0..succeeded + failed {
-            let number = breaker.admit(&config(), at(0)).unwrap();
-            breaker.on_result(number, n < failed);
+            let generation = breaker.admit(&config(), at(0)).unwrap();
+            breaker.on_result(generation, n < failed);
         }
         breaker
     }
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn a_half_open_breaker_closes_only_if_all_probes_succeed() {
-        for (results, phase) in [
+        for (results, state) in [
             (vec![false, false], BreakerState::Closed),
             (vec![false, true], BreakerState::Open),
             (vec![true], BreakerState::Open),
@@ -186,8 +186,8 @@ mod tests {
                 breaker.on_result(first, *is_overloaded);
             }
             let admitted = breaker.admit(&config(), at(13)).is_some();
-            assert_eq!(breaker.phase, phase, "{results:?}");
-            assert_eq!(admitted, phase == BreakerState::Closed, "{results:?}");
+            assert_eq!(breaker.state, state, "{results:?}");
+            assert_eq!(admitted, state == BreakerState::Closed, "{results:?}");
             // After the cool-down, requests are admitted whatever the results of the probes.
             assert!(breaker.admit(&config(), at(23)).is_some(), "{results:?}");
         }

@@ -89,6 +89,17 @@ pub(crate) struct KeyspaceFound {
     pub(crate) name: String,
 }
 
+/// The properties of a request that decide how its outcome is handled.
+struct SentRequest<'a> {
+    name: &'static str,
+    leader: &'a Arc<str>,
+    deadline: Instant,
+    is_forwarded: bool,
+    /// Whether only a leader serves the request, so that a response shows that PD is available.
+    needs_leader: bool,
+    reads_etcd: bool,
+}
+
 impl PdClient {
     pub(crate) fn new(
         endpoints: impl IntoIterator<Item = String>,
@@ -222,7 +233,6 @@ impl PdClient {
         mut command: Command,
     ) -> Result<Response> {
         command.set_header(&self.header(self.cluster_id()));
-        let name = command.label();
         let path = command.path();
         let deadline = call.request_deadline(call.now(), call.config().pd.timeout)?;
         let admitted = match &call.config().pd.circuit_breaker {
@@ -230,9 +240,15 @@ impl PdClient {
             None => None,
         };
         let via = self.forwarder_for(&command);
-        let needs_leader = !is_served_by_any_member(&command);
-        let reads_etcd = reads_etcd(&command);
         let is_optional = is_missing_in_8_5(&command);
+        let request = SentRequest {
+            name: command.label(),
+            leader,
+            deadline,
+            is_forwarded: via.is_some(),
+            needs_leader: !is_served_by_any_member(&command),
+            reads_etcd: reads_etcd(&command),
+        };
 
         let mut sent = self
             .send(call, leader, via.as_ref(), command, deadline)
@@ -250,41 +266,66 @@ impl PdClient {
 
         match sent {
             Ok(response) => {
-                let error = response.header_error();
-                let message = error.as_ref().map_or("", |error| error.message.as_str());
-                if ServerText::NotLeader.is_in(message) {
-                    self.refresh_for(call).await?;
-                } else if needs_leader && !is_transient(message) {
-                    self.on_response(call, leader, via.is_some());
-                } else {
-                    self.refresh_if_old(call, via.is_some());
-                }
-                error.map_or(Ok(response), |error| Err(error_from_header(name, &error)))
+                self.check_response(call, &request, response.header_error())
+                    .await?;
+                Ok(response)
             }
             Err(error) if is_unimplemented(&error) => Err(self.on_unimplemented(path, leader)),
-            Err(error) => {
-                if let Some(message) = refusal_message(&error) {
-                    // A member refuses to forward to a member that does not lead any more.
-                    if via.is_some() {
-                        let _ = self.refresh_for(call).await;
-                    }
-                    return Err(Error::pd(name, message.clone()));
-                }
-                if self.has_other_leader(leader) {
-                    return Err(error);
-                }
-                let reason = if reads_etcd && call.now() >= deadline {
-                    RefreshCause::SlowEtcd
-                } else {
-                    RefreshCause::LeaderInDoubt
-                };
-                // The request's error is more useful than the error of the refresh. The exception
-                // is a mismatch of the cluster id, which is final.
-                match self.refresh_after_failure(call, reason).await {
-                    Err(mismatch @ Error::ClusterIdMismatch { .. }) => Err(mismatch),
-                    Ok(()) | Err(_) => Err(error),
-                }
+            Err(error) => Err(self.on_request_failed(call, &request, error).await),
+        }
+    }
+
+    /// Updates the state of PD from a response, and fails with the error in its header, if any.
+    async fn check_response(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        request: &SentRequest<'_>,
+        header_error: Option<pdpb::Error>,
+    ) -> Result<()> {
+        let message = header_error
+            .as_ref()
+            .map_or("", |error| error.message.as_str());
+        if ServerText::NotLeader.is_in(message) {
+            self.refresh_for(call).await?;
+        } else if request.needs_leader && !is_transient(message) {
+            self.on_response(call, request.leader, request.is_forwarded);
+        } else {
+            self.refresh_if_old(call, request.is_forwarded);
+        }
+        match header_error {
+            Some(error) => Err(error_from_header(request.name, &error)),
+            None => Ok(()),
+        }
+    }
+
+    /// Refreshes the members if a failure may be due to a change of leader. Returns the error for
+    /// the caller.
+    async fn on_request_failed(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        request: &SentRequest<'_>,
+        error: Error,
+    ) -> Error {
+        if let Some(message) = refusal_message(&error) {
+            // A member refuses to forward to a member that does not lead any more.
+            if request.is_forwarded {
+                let _ = self.refresh_for(call).await;
             }
+            return Error::pd(request.name, message.clone());
+        }
+        if self.has_other_leader(request.leader) {
+            return error;
+        }
+        let reason = if request.reads_etcd && call.now() >= request.deadline {
+            RefreshCause::SlowEtcd
+        } else {
+            RefreshCause::LeaderInDoubt
+        };
+        // The request's error is more useful than the error of the refresh. The exception is a
+        // mismatch of the cluster id, which is final.
+        match self.refresh_after_failure(call, reason).await {
+            Err(mismatch @ Error::ClusterIdMismatch { .. }) => mismatch,
+            Ok(()) | Err(_) => error,
         }
     }
 

@@ -60,8 +60,10 @@ impl PdClient {
             pd.confirmation.record(server, io.began());
             Ok(())
         });
-        let queried = call.wait(Why::MemberRefresh, query).await;
-        let Err(error) = queried.map_err(|error| error.or_last(|| self.outage_cause()))?? else {
+        let waited = call.wait(Why::MemberRefresh, query).await;
+        let task_result = waited.map_err(|error| error.or_last(|| self.outage_cause()))?;
+        let confirmed = task_result?;
+        let Err(error) = confirmed else {
             return Ok(());
         };
 

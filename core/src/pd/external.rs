@@ -30,9 +30,12 @@ impl PdClient {
             ..Default::default()
         };
         match self.request_until(call, request, is_refused).await {
-            // It is set already, maybe by an earlier attempt whose response was lost.
-            Err(Error::Pd { .. }) if self.external_timestamp(call).await? == at => Ok(()),
-            set => set.map(drop),
+            // The timestamp may be set already, by an earlier attempt whose response was lost.
+            Err(refusal @ Error::Pd { .. }) => {
+                let current = self.external_timestamp(call).await?;
+                if current == at { Ok(()) } else { Err(refusal) }
+            }
+            result => result.map(drop),
         }
     }
 

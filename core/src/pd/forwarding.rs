@@ -16,16 +16,22 @@ pub(super) enum LeaderRoute<'a> {
     Lost(&'a Error),
 }
 
+/// A server that has not responded to a query of the members.
+pub(super) struct UnreachableServer {
+    pub(super) url: Arc<str>,
+    pub(super) error: Error,
+}
+
 /// Chooses the route. `unreachable` has the servers that have not responded in this refresh.
 pub(super) fn leader_route<'a>(
     leader: Option<&Arc<str>>,
-    unreachable: &'a [(Arc<str>, Error)],
+    unreachable: &'a [UnreachableServer],
     may_forward: bool,
 ) -> LeaderRoute<'a> {
-    match unreachable.iter().find(|(url, _)| leader == Some(url)) {
+    match unreachable.iter().find(|it| leader == Some(&it.url)) {
         None => LeaderRoute::Direct,
         Some(_) if may_forward => LeaderRoute::Forwarded,
-        Some((_, cause)) => LeaderRoute::Lost(cause),
+        Some(server) => LeaderRoute::Lost(&server.error),
     }
 }
 

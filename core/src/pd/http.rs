@@ -62,16 +62,15 @@ impl PdClient {
             if failure.effect == HttpEffect::TimedOut {
                 timeouts += 1;
             }
-            let cause = match cause_of_retry(failure, request.is_idempotent) {
-                Ok(cause) => cause,
-                Err(error) => {
-                    if error.is_undetermined() {
-                        // The caller's next request should go to the new leader.
-                        let _ = self.refresh_for(call).await;
-                    }
-                    return Err(error);
-                }
-            };
+            if failure.effect != HttpEffect::None && !request.is_idempotent {
+                // The caller's next request should go to the new leader.
+                let _ = self.refresh_for(call).await;
+                return Err(undetermined(failure.error));
+            }
+            let cause = failure.error;
+            if is_final(&cause) {
+                return Err(cause);
+            }
 
             if let Err(mismatch @ Error::ClusterIdMismatch { .. }) = self.refresh_for(call).await {
                 return Err(mismatch);
@@ -189,18 +188,10 @@ fn unserved_error(member: &str, response: &HttpResponse) -> Error {
     }
 }
 
-/// The cause of the next attempt, or the error of the call if there must be none.
-fn cause_of_retry(failure: HttpFailure, is_idempotent: bool) -> Result<Error> {
-    let HttpFailure { error, effect } = failure;
-    if effect != HttpEffect::None && !is_idempotent {
-        let unknown = Undetermined::new(Timestamp::ZERO, Timestamp::ZERO, error);
-        return Err(Error::Undetermined(Box::new(unknown)));
-    }
-    if is_final(&error) {
-        Err(error)
-    } else {
-        Ok(error)
-    }
+/// The error of a request that PD may have executed, and that must not be repeated.
+fn undetermined(cause: Error) -> Error {
+    let details = Undetermined::new(Timestamp::ZERO, Timestamp::ZERO, cause);
+    Error::Undetermined(Box::new(details))
 }
 
 fn within_limit(request: &HttpRequest, response: HttpResponse) -> Result<HttpResponse> {

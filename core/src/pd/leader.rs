@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tikv_proto::pdpb;
 
-use super::forwarding::{LeaderRoute, leader_route};
+use super::forwarding::{LeaderRoute, UnreachableServer, leader_route};
 use super::members::Members;
 use crate::base::{Error, Instant, Result, RwLock, claim_interval};
 
@@ -142,7 +142,7 @@ impl LeaderDiscovery {
         &self,
         first: &MemberList,
         leader_list: Option<&MemberList>,
-        unreachable: &'a [(Arc<str>, Error)],
+        unreachable: &'a [UnreachableServer],
         may_forward: bool,
     ) -> Result<(LeaderRoute<'a>, NextHops)> {
         let mut members = self.members.write();
@@ -254,7 +254,10 @@ mod tests {
     #[test]
     fn a_member_forwards_only_while_the_leader_is_unreachable() {
         let discovery = discovery();
-        let down = [(LEADER.into(), Error::Closed)];
+        let down = [UnreachableServer {
+            url: LEADER.into(),
+            error: Error::Closed,
+        }];
         for (unreachable, may_forward, forwarder, is_lost, has_changed) in [
             (&[][..], true, None, false, true),
             (&[][..], true, None, false, false),

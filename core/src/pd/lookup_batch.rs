@@ -150,11 +150,12 @@ pub(super) fn region_holding<'a>(
     let metapb::Region {
         start_key, end_key, ..
     } = &**found.region.as_ref()?;
-    (start_key <= key && (end_key.is_empty() || key < end_key)).then_some(found)
+    let ends_after_key = end_key.is_empty() || key < end_key;
+    (start_key <= key && ends_after_key).then_some(found)
 }
 
-/// A key so little below `bound` that a region rarely begins between them. An empty bound is the
-/// end of all keys.
+/// A key just below `bound`, so close that a region rarely begins between the two. An empty bound
+/// is the end of all keys.
 pub(super) fn key_below(bound: &[u8]) -> Bytes {
     const HIGH: &[u8] = &[0xFF; 64];
     match bound {

@@ -36,8 +36,8 @@ pub(super) enum Member {
 /// A request that the circuit breaker has let through, and whose result it counts.
 #[derive(Debug)]
 pub(super) struct AdmittedLookup {
-    /// The number of the breaker's state at the admission.
-    number: u64,
+    /// The generation of the breaker's state at the admission.
+    generation: u64,
 }
 
 impl RegionLookups {
@@ -69,17 +69,19 @@ impl RegionLookups {
         if !is_lookup(command) {
             return Ok(None);
         }
-        let Some(number) = self.breaker.lock().admit(config, now) else {
+        let Some(generation) = self.breaker.lock().admit(config, now) else {
             let why = "not sent: the circuit breaker is open (Config::pd.circuit_breaker)";
             return Err(Error::pd(command.label(), why));
         };
-        Ok(Some(AdmittedLookup { number }))
+        Ok(Some(AdmittedLookup { generation }))
     }
 
     /// Records the end of a request, with its error if it has failed.
     pub(super) fn on_ended(&self, lookup: AdmittedLookup, error: Option<&Error>) {
         let is_overloaded = error.is_some_and(is_overload);
-        self.breaker.lock().on_result(lookup.number, is_overloaded);
+        self.breaker
+            .lock()
+            .on_result(lookup.generation, is_overloaded);
     }
 }
 

@@ -8,7 +8,7 @@ use tikv_proto::pdpb;
 
 use super::client::{MEMBER_TIMEOUT, PdClient, read};
 use super::errors::is_not_pd;
-use super::forwarding::{LeaderRoute, is_unreachable};
+use super::forwarding::{LeaderRoute, UnreachableServer, is_unreachable};
 use super::leader::{MemberList, NextHops};
 use crate::backoff::Service;
 use crate::base::{Error, Instant, Result, Why};
@@ -95,17 +95,17 @@ impl PdClient {
         skipped: Option<&Arc<str>>,
         failures: &mut QueryFailures,
     ) -> Result<MemberList> {
-        let (member_count, urls) = {
-            let members = self.discovery.snapshot();
-            let own = members.urls().iter().filter(|url| Some(*url) != skipped);
-            let urls = own.clone().chain(members.fallbacks());
-            (own.count(), urls.cloned().collect::<Vec<_>>())
-        };
-        // The decision to forward needs the result of the leader's query.
+        let QueryOrder { urls, member_count } = self.query_order(skipped);
+        // Only a new client overlaps its queries, and only without forwarding: the decision to
+        // forward needs the result of the leader's query.
         let overlaps = self.cluster_id() == 0 && !call.config().forwarding;
         let query = |url: Arc<str>, is_member: bool, timeout: Duration| async move {
             let list = self.usable_member_list(call, &url, timeout).await;
-            (url, is_member, list)
+            QueryResult {
+                url,
+                is_member,
+                list,
+            }
         };
 
         let mut unqueried = urls.iter().enumerate();
@@ -124,36 +124,43 @@ impl PdClient {
                 may_repeat |= has_full_timeout;
             }
 
-            // The last member may be down, and all others slow.
+            // The last member may be down, and all others slow. Once all of those have failed, the
+            // ones that timed out are queried again with the full timeout.
             let others = &urls[..member_count.saturating_sub(1)];
             if may_repeat && others.iter().all(|url| failures.error_at(url).is_some()) {
                 may_repeat = false;
-                let is_slow = |url: &&Arc<str>| {
-                    failures
-                        .error_at(url)
-                        .is_some_and(Error::is_response_timeout)
-                };
-                for url in others.iter().filter(is_slow) {
+                for url in others.iter().filter(|url| failures.has_timed_out(url)) {
                     queries.push(query(url.clone(), true, call.config().pd.timeout));
                 }
             }
 
             let next_at =
                 (overlaps && unqueried.len() > 0).then(|| call.now() + NEXT_ENDPOINT_DELAY);
-            match until(call.io(), next_at, Why::MemberRefresh, queries.next()).await {
-                Ok(Some((url, _, Ok(response)))) => {
-                    failures.unreachable.retain(|(failed, _)| *failed != url);
-                    return Ok(MemberList {
-                        from: url,
-                        response,
-                    });
-                }
-                Err(Error::DeadlineExceeded(_)) => {}
-                Ok(Some((_, _, Err(Error::Closed)))) | Err(_) => return Err(Error::Closed),
-                Ok(Some((url, is_member, Err(error)))) => failures.add(&url, error, is_member),
+            let ended = match until(call.io(), next_at, Why::MemberRefresh, queries.next()).await {
+                Ok(Some(ended)) => ended,
                 Ok(None) => return Err(failures.most_useful_error()),
+                Err(Error::DeadlineExceeded(_)) => continue,
+                Err(_) => return Err(Error::Closed),
+            };
+            match ended.list {
+                Ok(response) => {
+                    let from = ended.url;
+                    failures.unreachable.retain(|server| server.url != from);
+                    return Ok(MemberList { from, response });
+                }
+                Err(Error::Closed) => return Err(Error::Closed),
+                Err(error) => failures.add(&ended.url, error, ended.is_member),
             }
         }
+    }
+
+    /// The URLs to query for the members, without the member at `skipped`.
+    fn query_order(&self, skipped: Option<&Arc<str>>) -> QueryOrder {
+        let members = self.discovery.snapshot();
+        let member_urls = members.urls().iter().filter(|url| Some(*url) != skipped);
+        let member_count = member_urls.clone().count();
+        let urls = member_urls.chain(members.fallbacks()).cloned().collect();
+        QueryOrder { urls, member_count }
     }
 
     /// Queries all URLs of the leader in `list` at once, if it has several and none is known to
@@ -204,7 +211,10 @@ impl PdClient {
             self.discovery.snapshot().learn(url, &reply)?;
             Ok(reply)
         });
-        checked.inspect_err(|_| self.discovery.on_query_failed(url))
+        if checked.is_err() {
+            self.discovery.on_query_failed(url);
+        }
+        checked
     }
 
     /// Sends `GetMembers` to a server, once.
@@ -225,10 +235,26 @@ impl PdClient {
     }
 }
 
+/// The URLs that a refresh queries, in order.
+struct QueryOrder {
+    /// One URL of each member, and then the fallbacks.
+    urls: Vec<Arc<str>>,
+    /// The number of URLs before the fallbacks.
+    member_count: usize,
+}
+
+/// The result of a query of the members at one URL.
+struct QueryResult {
+    url: Arc<str>,
+    /// `false` for a fallback.
+    is_member: bool,
+    list: Result<pdpb::GetMembersResponse>,
+}
+
 /// The failed queries of one refresh.
 #[derive(Default)]
 struct QueryFailures {
-    unreachable: Vec<(Arc<str>, Error)>,
+    unreachable: Vec<UnreachableServer>,
     /// The last error of a server that may be a member of this cluster.
     member_error: Option<Error>,
     mismatch: Option<Error>,
@@ -238,7 +264,10 @@ struct QueryFailures {
 impl QueryFailures {
     fn add(&mut self, url: &Arc<str>, error: Error, is_member: bool) {
         if is_unreachable(&error) {
-            self.unreachable.push((url.clone(), error.clone()));
+            self.unreachable.push(UnreachableServer {
+                url: url.clone(),
+                error: error.clone(),
+            });
         }
         match error {
             Error::ClusterIdMismatch { .. } => self.mismatch = Some(error),
@@ -251,8 +280,12 @@ impl QueryFailures {
 
     /// The error of a server that was unreachable.
     fn error_at(&self, url: &Arc<str>) -> Option<&Error> {
-        let failure = self.unreachable.iter().find(|(failed, _)| failed == url);
-        failure.map(|(_, error)| error)
+        let server = self.unreachable.iter().find(|server| server.url == *url)?;
+        Some(&server.error)
+    }
+
+    fn has_timed_out(&self, url: &Arc<str>) -> bool {
+        self.error_at(url).is_some_and(Error::is_response_timeout)
     }
 
     /// The most useful error. Another cluster may have got the address of a former member. A

@@ -18,7 +18,7 @@ pub(crate) struct Members {
     /// forwards.
     urls: Vec<Arc<str>>,
     /// All URLs of each member, the leader's first.
-    listed: Vec<Vec<Arc<str>>>,
+    urls_by_member: Vec<Vec<Arc<str>>>,
     /// The URLs at which a member of this cluster has listed the members, and not failed since.
     confirmed: BTreeSet<Arc<str>>,
     /// The endpoints that the user gave. They may lead to PD after all known members have moved.
@@ -55,7 +55,7 @@ impl Members {
             cluster_id: 0,
             given_endpoints: urls.clone(),
             urls,
-            listed: Vec::new(),
+            urls_by_member: Vec::new(),
             confirmed: BTreeSet::new(),
             reached: BTreeSet::new(),
             leader: None,
@@ -101,7 +101,7 @@ impl Members {
 
     /// All URLs of all members.
     pub(crate) fn listed(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.listed.iter().flatten()
+        self.urls_by_member.iter().flatten()
     }
 
     /// The endpoints that the user gave and that no member advertises.
@@ -136,7 +136,7 @@ impl Members {
         let is_undecided = |urls: &&Vec<Arc<str>>| {
             urls.len() > 1 && !urls.iter().any(|url| self.confirmed.contains(url))
         };
-        self.listed
+        self.urls_by_member
             .first()
             .filter(is_undecided)
             .map_or(&[], |urls| urls)
@@ -195,13 +195,52 @@ impl Members {
     ///
     /// # Errors
     ///
-    /// The member belongs to another cluster ([`Error::ClusterIdMismatch`], which is final), or
-    /// knows no leader (try another).
+    /// The member belongs to another cluster ([`Error::ClusterIdMismatch`], which is final). Or the
+    /// response has an error, no cluster id or no leader; another member can be tried then.
     pub(crate) fn learn(
         &mut self,
         from: &Arc<str>,
         reply: &pdpb::GetMembersResponse,
     ) -> Result<()> {
+        let cluster_id = self.check_header(from, reply)?;
+        let leader = reply.leader.as_ref().map(|leader| self.urls_of(leader));
+        let Some(leader) = leader.filter(|urls| !urls.is_empty()) else {
+            return Err(Error::pd("GetMembers", "no leader"));
+        };
+        let others = reply.members.iter().map(|member| self.urls_of(member));
+        let mut others: Vec<_> = others
+            .filter(|urls| urls.first().is_some_and(|url| !leader.contains(url)))
+            .collect();
+        others.sort();
+        others.dedup();
+        self.urls_by_member = std::iter::once(leader).chain(others).collect();
+
+        // A URL stays confirmed only while a member advertises it, or if the user gave it.
+        let mut confirmed = std::mem::take(&mut self.confirmed);
+        confirmed.retain(|url| {
+            self.listed()
+                .chain(&self.given_endpoints)
+                .any(|known| known == url)
+        });
+        confirmed.insert(from.clone());
+        self.confirmed = confirmed;
+
+        let usable: Vec<_> = self
+            .urls_by_member
+            .iter()
+            .map(|urls| self.usable(urls))
+            .collect();
+        let urls: Vec<_> = usable.iter().map(|urls| urls[0].clone()).collect();
+        self.followers = usable[1..].concat();
+        self.leader = urls.first().cloned();
+        self.forwarder = None;
+        self.cluster_id = cluster_id;
+        self.urls = urls;
+        Ok(())
+    }
+
+    /// Checks that a member list is from this cluster, if that is known. Returns its cluster id.
+    fn check_header(&self, from: &Arc<str>, reply: &pdpb::GetMembersResponse) -> Result<u64> {
         let header = reply.header.clone().unwrap_or_default();
         if let Some(error) = header.error.filter(|error| error.r#type != 0) {
             return Err(Error::pd("GetMembers", error.message));
@@ -218,36 +257,7 @@ impl Members {
                 from: from.clone(),
             });
         }
-
-        let leader = reply.leader.as_ref().map(|leader| self.urls_of(leader));
-        let Some(leader) = leader.filter(|urls| !urls.is_empty()) else {
-            return Err(Error::pd("GetMembers", "no leader"));
-        };
-        let others = reply.members.iter().map(|member| self.urls_of(member));
-        let mut others: Vec<_> = others
-            .filter(|urls| urls.first().is_some_and(|url| !leader.contains(url)))
-            .collect();
-        others.sort();
-        others.dedup();
-        self.listed = std::iter::once(leader).chain(others).collect();
-
-        let mut confirmed = std::mem::take(&mut self.confirmed);
-        confirmed.retain(|url| {
-            self.listed()
-                .chain(&self.given_endpoints)
-                .any(|known| known == url)
-        });
-        confirmed.insert(from.clone());
-        self.confirmed = confirmed;
-
-        let usable: Vec<_> = self.listed.iter().map(|urls| self.usable(urls)).collect();
-        let urls: Vec<_> = usable.iter().map(|urls| urls[0].clone()).collect();
-        self.followers = usable[1..].concat();
-        self.leader = urls.first().cloned();
-        self.forwarder = None;
-        self.cluster_id = header.cluster_id;
-        self.urls = urls;
-        Ok(())
+        Ok(header.cluster_id)
     }
 
     /// The one of a member's URLs that is known to work, or else all of them.

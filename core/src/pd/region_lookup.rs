@@ -54,12 +54,13 @@ impl PdClient {
             let found = self.region_below(call, &bound).await?;
             let region = &found.region;
             let range = codec.decode_range(&region.start_key, &region.end_key);
-            if bound.is_empty()
-                || range.is_some_and(|range| end.is_none_or(|end| range.start() < end))
-            {
+            let starts_before_end =
+                range.is_some_and(|range| end.is_none_or(|end| range.start() < end));
+            if bound.is_empty() || starts_before_end {
                 return Ok(found);
             }
-            // Where there is raw data, too, a region may hold no key of transactions before `end`.
+            // In a cluster that also has raw data, a region may hold no transactional key before
+            // `end`. The search continues with the region before it.
             if region.start_key.is_empty() {
                 call.back_off(BackoffKind::PdRpc, no_region()).await?;
             } else {
@@ -122,6 +123,7 @@ impl PdClient {
             .and_then(PdRegion::new))
     }
 
+    /// Sends a batch once the previous request has ended. Lookups join the batch until then.
     async fn send_queries(
         self: &Arc<Self>,
         io: &Io<'_>,
@@ -153,9 +155,10 @@ impl PdClient {
         request.limit = Command::FOLLOWER_SCAN_LIMIT;
         request.header = Some(self.header(self.cluster_id()));
         let sent = self.send_to_member(call, &url, request.into()).await;
-        read::<pdpb::BatchScanRegionsRequest>(
-            sent.inspect_err(|_| self.discovery.on_follower_failed(&url))?,
-        )
+        if sent.is_err() {
+            self.discovery.on_follower_failed(&url);
+        }
+        read::<pdpb::BatchScanRegionsRequest>(sent?)
     }
 
     /// The regions of sorted ranges, `limit` at most, in order, without their buckets. PD may leave
@@ -177,19 +180,16 @@ impl PdClient {
         };
         loop {
             let began = call.now();
-            let found = self.call_once(call, request.clone()).await;
+            let result = self.call_once(call, request.clone()).await;
             call.note(RoutingMeasure::Lookup {
                 operation: "batch_scan_regions",
                 time: call.now().since(began),
-                is_ok: found.is_ok(),
+                is_ok: result.is_ok(),
             });
-            match found {
-                Ok(found) => {
-                    return Ok(found
-                        .regions
-                        .into_iter()
-                        .filter_map(PdRegion::new)
-                        .collect());
+            match result {
+                Ok(response) => {
+                    let regions = response.regions.into_iter();
+                    return Ok(regions.filter_map(PdRegion::new).collect());
                 }
                 Err(error) if is_final(&error) => return Err(error),
                 Err(error) => call.back_off(BackoffKind::PdRpc, error).await?,

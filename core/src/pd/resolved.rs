@@ -30,7 +30,7 @@ impl PdClient {
         call: &mut Call<'_>,
         stores: &[u64],
     ) -> Result<MinResolved> {
-        let request = request(call, stores);
+        let request = http_request(call, stores);
         loop {
             match parse(self.http(call, request.clone()).await?) {
                 Err(error) if error.is_temporary() => {
@@ -47,12 +47,12 @@ impl PdClient {
         call: &mut Call<'_>,
         stores: &[u64],
     ) -> Result<MinResolved> {
-        let request = request(call, stores);
+        let request = http_request(call, stores);
         parse(self.http_once(call, request).await?)
     }
 }
 
-fn request(call: &Call<'_>, stores: &[u64]) -> HttpRequest {
+fn http_request(call: &Call<'_>, stores: &[u64]) -> HttpRequest {
     let mut request = HttpRequest::get("/pd/api/v1/min-resolved-ts");
     if !stores.is_empty() {
         let ids: Vec<String> = stores.iter().map(u64::to_string).collect();
@@ -69,7 +69,7 @@ fn parse(response: HttpResponse) -> Result<MinResolved> {
     let timestamp = |number: &Value| match number.as_u64() {
         None => Err(invalid()),
         Some(0 | u64::MAX) => Ok(None),
-        Some(known) => Ok(Some(Timestamp::from(known))),
+        Some(version) => Ok(Some(Timestamp::from(version))),
     };
 
     let mut found = MinResolved {

@@ -35,29 +35,31 @@ impl PdClient {
     ) -> Result<Option<PdRegion>> {
         // The lookup runs in a task, so that a caller that stops polling holds no lane.
         let pd = self.clone();
-        let (caller, waiting) = AbortHandle::new_pair();
-        let _caller = AbortOnDrop(caller);
-        let found = detached(call.io(), "get_region", async move |io| {
-            pd.look_up_in_lane(&io, region_id, waiting).await
+        let (abort_handle, abort_registration) = AbortHandle::new_pair();
+        let _abort_on_drop = AbortOnDrop(abort_handle);
+        let task = detached(call.io(), "get_region", async move |io| {
+            pd.look_up_in_lane(&io, region_id, abort_registration).await
         });
-        let found = call.wait(Why::Response, found).await;
-        found.map_err(|error| error.or_last(|| self.outage_cause()))??
+        let waited = call.wait(Why::Response, task).await;
+        let task_result = waited.map_err(|error| error.or_last(|| self.outage_cause()))?;
+        task_result?
     }
 
     async fn look_up_in_lane(
         self: &Arc<Self>,
         io: &Io<'_>,
         region_id: u64,
-        caller: AbortRegistration,
+        abort_registration: AbortRegistration,
     ) -> Result<Option<PdRegion>> {
         let permit = self.lookups.enter_lane();
         // If PD hangs, a long queue must not multiply the time to an error.
         let queue_deadline = io.now() + self.call_options.config.pd.timeout;
         // A lookup leaves the queue when its caller does. Once sent, it completes, so that its
         // result shows PD's health.
-        let queued = Abortable::new(permit.wait(), caller);
+        let queued = Abortable::new(permit.wait(), abort_registration);
         match until(io, Some(queue_deadline), Why::Response, queued).await {
             Ok(Ok(())) => {}
+            // The caller is gone, so the result is not read.
             Ok(Err(Aborted)) => return Ok(None),
             Err(Error::DeadlineExceeded(_)) => return Err(self.outage_cause()),
             Err(error) => return Err(error),

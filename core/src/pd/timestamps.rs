@@ -46,7 +46,8 @@ impl PdClient {
                 Err(error) if is_final(&error) && !is_unimplemented(&error) => return Err(error),
                 Err(error) => error,
             };
-            // The microservice may work while PD does not.
+            // A refresh of the members is skipped with a primary of the microservice, which may
+            // work while PD does not, and if the new leader is known already.
             if !self.allocator_cache.has_primary() && !self.has_left_old_leader(&error) {
                 let refreshed = self.refresh_for(call).await;
                 if let Err(mismatch @ Error::ClusterIdMismatch { .. }) = refreshed {
@@ -62,9 +63,13 @@ impl PdClient {
 
     /// Whether a request was not sent, and the leader that has replaced its server is known.
     fn has_left_old_leader(&self, error: &Error) -> bool {
-        matches!(error, Error::Transport(failure) if matches!(&failure.error,
-            TransportError::Connect { address, .. }
-                if self.forwarder().is_none() && self.has_other_leader(address)))
+        let Error::Transport(failure) = error else {
+            return false;
+        };
+        let TransportError::Connect { address, .. } = &failure.error else {
+            return false;
+        };
+        self.forwarder().is_none() && self.has_other_leader(address)
     }
 
     /// Reports an unusable timestamp, and returns the error for it.
@@ -155,6 +160,7 @@ impl PdClient {
         let is_to_leader = via.is_none() && group.is_none();
         let reroute = is_to_leader.then_some::<&dyn Reroute>(&search);
         let io = call.io();
+        // The guard runs only if this future is dropped while it waits for the timestamp.
         let if_dropped = OnDrop(|| self.on_timestamp_dropped(io, &request, now));
         let granted = call.timestamp(&request, via.as_ref(), reroute).await;
         std::mem::forget(if_dropped);
@@ -182,8 +188,8 @@ impl PdClient {
 
     async fn allocator(self: &Arc<Self>, call: &Call<'_>) -> Result<Allocator> {
         let is_leader = |url: &Arc<str>| self.discovery.is_leader(url);
-        if let Some(known) = self.allocator_cache.allocator(|| call.now(), is_leader) {
-            return Ok(known);
+        if let Some(cached) = self.allocator_cache.allocator(|| call.now(), is_leader) {
+            return Ok(cached);
         }
         let lookup = self.look_up_allocator(call.io());
         let found = boxed(call.wait(Why::MemberRefresh, lookup)).await;

@@ -67,12 +67,13 @@ pub(crate) trait WatchPosition: Send + 'static {
     }
 }
 
+/// The position of a watch of a range in PD's metadata.
 pub(crate) struct MetadataPosition {
     range: KeyRange,
     /// The first revision that has not been returned.
-    next: i64,
+    next_revision: i64,
     /// The number of entries before that revision, if it is known.
-    count: Option<i64>,
+    entry_count: Option<i64>,
 }
 
 /// The bounds of a range in etcd, where a zero byte stands for no bound.
@@ -90,7 +91,7 @@ impl WatchPosition for MetadataPosition {
             header: None,
             key,
             range_end,
-            start_revision: self.next,
+            start_revision: self.next_revision,
             prev_kv: true,
         })
     }
@@ -104,7 +105,7 @@ impl WatchPosition for MetadataPosition {
             None | Some((meta_storagepb::ErrorType::Ok, _)) => {}
             Some((meta_storagepb::ErrorType::DataCompacted, _)) => {
                 return Err(Error::Compacted {
-                    revision: self.next,
+                    revision: self.next_revision,
                 });
             }
             Some((_, message)) => return Err(Error::pd("WatchMetadata", message)),
@@ -116,7 +117,7 @@ impl WatchPosition for MetadataPosition {
             let is_put = event.r#type() == event::EventType::Put;
             let entry = event.kv.filter(|entry| entry.mod_revision > 0);
             let entry = entry.ok_or_else(|| Error::protocol("a watched change has no revision"))?;
-            if entry.mod_revision < self.next {
+            if entry.mod_revision < self.next_revision {
                 continue;
             }
             if !is_put {
@@ -132,10 +133,10 @@ impl WatchPosition for MetadataPosition {
             });
         }
 
-        self.count = self.count.map(|count| count.saturating_add(added));
+        self.entry_count = self.entry_count.map(|count| count.saturating_add(added));
         // The header's revision may be ahead of the events (etcd: `watchBatchMaxRevs`).
         if let Some(last) = changes.last() {
-            self.next = last.revision.saturating_add(1);
+            self.next_revision = last.revision.saturating_add(1);
         }
         Ok(changes)
     }
@@ -148,11 +149,14 @@ impl WatchPosition for MetadataPosition {
         call: &'a mut Call<'_>,
     ) -> BoxFuture<'a, Result<bool>> {
         boxed(async move {
-            let Some(count) = self.count.filter(|count| *count <= COMPARED_ENTRIES_MAX) else {
+            let Some(count) = self
+                .entry_count
+                .filter(|count| *count <= COMPARED_ENTRIES_MAX)
+            else {
                 return Ok(false);
             };
             let present = pd.metadata_position(call, self.range.clone(), None).await?;
-            if present.count != Some(count) {
+            if present.entry_count != Some(count) {
                 return Ok(false);
             }
 
@@ -166,9 +170,11 @@ impl WatchPosition for MetadataPosition {
                 Ok(_) | Err(_) => return Ok(false),
             };
             let is_unchanged = entries.len() as i64 == count
-                && entries.iter().all(|entry| entry.mod_revision < self.next);
+                && entries
+                    .iter()
+                    .all(|entry| entry.mod_revision < self.next_revision);
             if is_unchanged {
-                self.next = self.next.max(present.next);
+                self.next_revision = self.next_revision.max(present.next_revision);
             }
             Ok(is_unchanged)
         })
@@ -202,6 +208,7 @@ impl WatchPosition for KeyspacesPosition {
             Response::WatchKeyspaces(response) => response,
             other => return Err(unexpected(&other)),
         };
+        // Records every keyspace, and keeps those that are new or have changed.
         response.keyspaces.retain(|meta| self.record(meta));
         Ok(response.keyspaces)
     }
@@ -282,17 +289,24 @@ impl PdClient {
         };
         let is_permanent =
             |error: &Error| is_final(error) || ServerText::RevisionMissing.is_in_error(error);
-        let (next, count) = match (self.request_until(call, request, is_permanent).await, from) {
+        match (self.request_until(call, request, is_permanent).await, from) {
             (Ok(found), _) => {
                 let present = found.header.unwrap_or_default().revision.saturating_add(1);
-                (from.unwrap_or(present), Some(found.count))
+                Ok(MetadataPosition {
+                    range,
+                    next_revision: from.unwrap_or(present),
+                    entry_count: Some(found.count),
+                })
             }
             (Err(error), Some(from)) if ServerText::RevisionMissing.is_in_error(&error) => {
-                (from, None)
+                Ok(MetadataPosition {
+                    range,
+                    next_revision: from,
+                    entry_count: None,
+                })
             }
-            (Err(error), _) => return Err(error),
-        };
-        Ok(MetadataPosition { range, next, count })
+            (Err(error), _) => Err(error),
+        }
     }
 }
 
@@ -322,8 +336,8 @@ mod tests {
         let range = KeyRange::all();
         let mut position = MetadataPosition {
             range,
-            next: 5,
-            count: None,
+            next_revision: 5,
+            entry_count: None,
         };
         let changes = position.advance(response(&[4, 5, 7, 7])).unwrap();
         let revisions: Vec<i64> = changes.iter().map(|change| change.revision).collect();

@@ -66,9 +66,9 @@ impl<P: WatchPosition> Watcher<P> {
             let changes = match self.receive().await {
                 Ok(changes) => changes,
                 Err(error) => match self.retry(error).await {
-                    // A wait for changes is no call, but its failure counts as one.
+                    // A wait for changes is not counted as a call, but its failure is.
                     Err(error) => return counted!(self.driver, LABEL, |_| Err(error)).await,
-                    changes => changes?,
+                    Ok(changes) => changes,
                 },
             };
             if !changes.is_empty() {
@@ -87,7 +87,8 @@ impl<P: WatchPosition> Watcher<P> {
         let mut call = Call::new(&io, &call_options, budget::LOCATE_MS).in_background();
         loop {
             self.has_failed = true;
-            // As after a failure of the timestamp stream: the leader's name may lead to a follower.
+            // The leader's name may lead to a follower while DNS is stale, so the connection is
+            // replaced. A compaction says nothing about the server.
             if let Some(OpenWatch { member, .. }) = self.open.take()
                 && !matches!(error, Error::Compacted { .. })
             {

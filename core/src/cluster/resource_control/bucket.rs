@@ -19,7 +19,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) enum Capacity {
     /// Requests need no tokens.
     Unlimited,
-    /// Any number.
+    /// Requests need tokens, and the bucket can hold any number of them.
     Any,
     /// At most this number of tokens.
     Limited(f64),
@@ -58,9 +58,9 @@ pub(super) struct Bucket {
     /// The time at which all tokens of the last grant have accrued.
     granted_until: Instant,
     /// Below this number of tokens, more are requested from PD.
-    low: f64,
+    low_watermark: f64,
     /// The earliest time of that request.
-    next_request_at: Instant,
+    earliest_request_at: Instant,
 }
 
 /// Permits a negative balance while PD's response is late. Unlike a higher rate, it can be neither
@@ -86,8 +86,8 @@ impl Bucket {
                 Capacity::Any | Capacity::Limited(_) => Capacity::Any,
             },
             granted_until: now,
-            low: f64::INFINITY,
-            next_request_at: now,
+            low_watermark: f64::INFINITY,
+            earliest_request_at: now,
         }
     }
 
@@ -109,8 +109,9 @@ impl Bucket {
 
     /// The earliest time to request more tokens; `None` while there are enough.
     pub(super) fn next_request_at(&self, now: Instant) -> Option<Instant> {
-        let is_low = self.capacity != Capacity::Unlimited && self.available(now) < self.low;
-        is_low.then_some(self.next_request_at)
+        let is_low =
+            self.capacity != Capacity::Unlimited && self.available(now) < self.low_watermark;
+        is_low.then_some(self.earliest_request_at)
     }
 
     /// Takes tokens for a request, which has to wait for the returned time.
@@ -132,7 +133,7 @@ impl Bucket {
         };
         if wait > limit {
             // Makes a request to PD due.
-            self.low = f64::INFINITY;
+            self.low_watermark = f64::INFINITY;
             return Err(wait);
         }
         self.charge(now, tokens);
@@ -153,6 +154,7 @@ impl Bucket {
         self.tokens += self.credit_limit(credit, now).min(-self.tokens).max(0.0);
     }
 
+    /// The debt that a credit permits at `now`.
     fn credit_limit(&self, credit: Credit, now: Instant) -> f64 {
         (credit.fill_rate - self.rate).max(0.0) * now.since(credit.since).as_secs_f64()
     }
@@ -167,8 +169,10 @@ impl Bucket {
 
     /// Adds a grant. `needed` is the expected consumption until the next request to PD.
     pub(super) fn refill(&mut self, now: Instant, grant: Grant, needed: f64) {
-        let rest = self.rate * self.granted_until.since(now).as_secs_f64();
-        let granted = grant.tokens + rest;
+        // The part of the previous grant that has not accrued yet is added to the new one.
+        let outstanding = self.rate * self.granted_until.since(now).as_secs_f64();
+        let granted = grant.tokens + outstanding;
+        // The tokens up to now accrue at the old rate and capacity.
         self.accrue(now);
         self.capacity = grant.capacity;
         self.granted_until = now + grant.over;
@@ -182,13 +186,13 @@ impl Bucket {
             if let Capacity::Limited(limit) = grant.capacity {
                 self.capacity = Capacity::Limited(limit.max(self.tokens));
             }
-            self.low = self.tokens.min(needed) * RESERVE;
-            self.next_request_at = now;
+            self.low_watermark = self.tokens.min(needed) * RESERVE;
+            self.earliest_request_at = now;
         } else {
             self.rate = granted / grant.over.as_secs_f64();
             let delay = grant.over.saturating_sub(REQUEST_EARLY).max(grant.over / 2);
-            self.low = 1.0;
-            self.next_request_at = now + delay;
+            self.low_watermark = 1.0;
+            self.earliest_request_at = now + delay;
         }
     }
 
@@ -199,7 +203,7 @@ impl Bucket {
             self.rate = fill_rate;
             self.capacity = Capacity::Limited(fill_rate);
             self.granted_until = now;
-            self.next_request_at = now + RETRY_INTERVAL;
+            self.earliest_request_at = now + RETRY_INTERVAL;
         }
     }
 

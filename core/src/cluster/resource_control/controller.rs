@@ -39,7 +39,9 @@ pub(crate) struct ResourceGroups {
     client_id: OnceLock<u64>,
     pd: Arc<PdClient>,
     call_options: Arc<CallOptions>,
+    /// The request for tokens in flight. Its result is whether PD has responded in time.
     token_requests: Arc<Flights<(), bool>>,
+    /// The load of the groups and costs in flight.
     lists: Arc<Loads<(), Result<()>>>,
 }
 
@@ -94,6 +96,8 @@ impl ResourceGroups {
         taken.map(|units| Some(Box::new(units)))
     }
 
+    /// Takes the units of a request from its group, and waits until they have accrued. While the
+    /// group has too few, requests tokens from PD and tries again.
     async fn take(
         self: &Arc<Self>,
         call: &Call<'_>,
@@ -137,7 +141,8 @@ impl ResourceGroups {
                 group.lock().has_reserve() && now < retry_deadline && refused.requested_at < now;
             // The first token request may have been sent before this request was counted.
             let pd_knows_demand = has_requested && refused.requested_at >= began;
-            if (pd_knows_demand && !may_get_more) || refused.next_request_at >= wait_deadline {
+            let is_exhausted = pd_knows_demand && !may_get_more;
+            if is_exhausted || refused.next_request_at >= wait_deadline {
                 return Err(Error::Throttled {
                     resource_group: name.into(),
                     wait: Some(refused.wait).filter(|wait| *wait != Duration::MAX),
@@ -149,9 +154,9 @@ impl ResourceGroups {
                     .await;
             }
             let wait = self.wait_for_grant_or_credit(io, group, refused.tokens);
-            let ended = call.wait(Why::RequestUnits, wait).await;
-            let ended = ended.map_err(|error| error.or_last(|| self.pd.outage_cause()))??;
-            has_requested |= ended == TokenWaitEnd::RequestEnded;
+            let waited = call.wait(Why::RequestUnits, wait).await;
+            let wait_end = waited.map_err(|error| error.or_last(|| self.pd.outage_cause()))?;
+            has_requested |= wait_end? == TokenWaitEnd::RequestEnded;
         }
     }
 
@@ -182,28 +187,28 @@ impl ResourceGroups {
         }
     }
 
+    /// Returns the limiter of a group. Lists the groups first if it is not cached.
     async fn group(
         self: &Arc<Self>,
         call: &Call<'_>,
         name: &str,
     ) -> Result<Arc<Mutex<GroupLimiter>>> {
-        let known = || self.groups.read().get(name).cloned();
+        let cached = || self.groups.read().get(name).cloned();
         // Twice: a list in flight may predate the group.
         for _ in 0..2 {
-            if let Some(group) = known() {
+            if let Some(group) = cached() {
                 return Ok(group);
             }
             let join = || {
                 let list = self.list(call.io());
-                let last = self.lists.last_cause(&());
-                (list, move || {
-                    last.get().unwrap_or_else(|| self.pd.outage_cause())
-                })
+                let last_cause = self.lists.last_cause(&());
+                let cause = move || last_cause.get().unwrap_or_else(|| self.pd.outage_cause());
+                (list, cause)
             };
             call.wait_for_lookup(Why::ResourceGroups, join).await?;
         }
         let missing = || format!("resource group {name:?} does not exist");
-        known().ok_or_else(|| Error::invalid_argument(missing()))
+        cached().ok_or_else(|| Error::invalid_argument(missing()))
     }
 
     /// Loads the groups and costs from PD, once for all concurrent callers.
@@ -245,19 +250,18 @@ impl ResourceGroups {
     /// Schedules a report to PD in five seconds, unless one is scheduled. It repeats until all
     /// consumption is reported, or PD fails.
     fn schedule_report(self: &Arc<Self>, io: &Io<'_>) {
-        let is_reporting = &self.is_reporting;
-        if is_reporting.load(Ordering::Acquire) || is_reporting.swap(true, Ordering::AcqRel) {
+        if !self.claim_report() {
             return;
         }
         let groups = Arc::downgrade(self);
         io.spawn("resource_groups", move |io| async move {
-            let until = io.now() + PERIOD;
-            io.sleep_until(until, Why::ResourceGroups).await;
+            let due_at = io.now() + PERIOD;
+            io.sleep_until(due_at, Why::ResourceGroups).await;
             let Some(groups) = groups.upgrade() else {
                 return;
             };
             // A timer that ends early means that the driver is closed.
-            if io.now() < until {
+            if io.now() < due_at {
                 return;
             }
             groups.is_reporting.store(false, Ordering::Release);
@@ -271,6 +275,15 @@ impl ResourceGroups {
             let _ = call.wait(Why::ResourceGroups, groups.list(&io)).await;
             groups.report_if_used(&io);
         });
+    }
+
+    /// Marks a report as scheduled. Returns `false` if one was scheduled already.
+    fn claim_report(&self) -> bool {
+        // Every request gets here, so the flag is read first to avoid a write to shared memory.
+        if self.is_reporting.load(Ordering::Acquire) {
+            return false;
+        }
+        !self.is_reporting.swap(true, Ordering::AcqRel)
     }
 
     /// Schedules a report if any consumption has not been reported yet.

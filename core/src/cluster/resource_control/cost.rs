@@ -42,24 +42,26 @@ pub(crate) enum RequestWork {
 impl RequestWork {
     /// The work of a request to a region with this number of replicas.
     pub(crate) fn of(command: &Command, replicas: usize) -> Self {
-        let sum = |keys: &[bytes::Bytes]| keys.iter().map(|key| key.len()).sum::<usize>();
-        let mutations = |mutations: &[kvrpcpb::Mutation]| {
-            let bytes = mutations.iter().map(|it| it.key.len() + it.value.len());
-            bytes.sum::<usize>()
+        let keys_len = |keys: &[bytes::Bytes]| keys.iter().map(|key| key.len()).sum::<usize>();
+        let mutations_len = |mutations: &[kvrpcpb::Mutation]| {
+            let lengths = mutations.iter().map(|it| it.key.len() + it.value.len());
+            lengths.sum::<usize>()
         };
         let bytes = match command {
             command if command.is_read() => return RequestWork::Read,
             Command::Prewrite(request) => {
-                let keys = request.primary_lock.len() + sum(&request.secondaries);
-                mutations(&request.mutations) + keys
+                let lock_len = request.primary_lock.len() + keys_len(&request.secondaries);
+                mutations_len(&request.mutations) + lock_len
             }
-            Command::Flush(request) => mutations(&request.mutations) + request.primary_key.len(),
-            Command::Commit(request) => sum(&request.keys),
+            Command::Flush(request) => {
+                mutations_len(&request.mutations) + request.primary_key.len()
+            }
+            Command::Commit(request) => keys_len(&request.keys),
             Command::RawPut(request) => request.key.len() + request.value.len(),
             Command::RawCompareAndSwap(request) => request.key.len() + request.value.len(),
             Command::RawBatchPut(request) => {
-                let bytes = request.pairs.iter().map(|it| it.key.len() + it.value.len());
-                bytes.sum()
+                let lengths = request.pairs.iter().map(|it| it.key.len() + it.value.len());
+                lengths.sum()
             }
             // The size of other writes is negligible.
             _ => 0,
@@ -133,40 +135,50 @@ impl Costs {
 
     /// The additional consumption that the response shows.
     pub(super) fn of_response(&self, work: RequestWork, response: &Response) -> Consumption {
-        let (bytes, cpu) = match work {
+        let usage = match work {
             RequestWork::Read => read_usage(response, self.counts_all_versions),
-            RequestWork::Write { .. } => (0, Duration::ZERO),
+            RequestWork::Write { .. } => ReadUsage::default(),
         };
-        let cpu_ms = cpu.as_secs_f64() * 1000.0;
+        let cpu_ms = usage.time.as_secs_f64() * 1000.0;
         Consumption {
-            r_r_u: self.of_bytes_read(bytes) + self.cpu_ms * cpu_ms,
-            read_bytes: bytes as f64,
+            r_r_u: self.of_bytes_read(usage.bytes) + self.cpu_ms * cpu_ms,
+            read_bytes: usage.bytes as f64,
             total_cpu_time_ms: cpu_ms,
             ..Consumption::default()
         }
     }
 }
 
-/// The bytes that TiKV read for a response, and its processing time.
-fn read_usage(response: &Response, all_versions: bool) -> (u64, Duration) {
+/// The resources that TiKV has used for a read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct ReadUsage {
+    bytes: u64,
+    /// The processing time, which is charged as CPU time.
+    time: Duration,
+}
+
+/// The resources that TiKV has used for a response. With `all_versions`, the versions that it has
+/// skipped count as read.
+fn read_usage(response: &Response, all_versions: bool) -> ReadUsage {
     let usage = |details, result_len| execution_usage(details, result_len, all_versions);
     match response {
         Response::Get(response) => usage(&response.exec_details_v2, 0),
         Response::BatchGet(response) => usage(&response.exec_details_v2, 0),
-        Response::Scan(_) | Response::ScanPage(_) => {
-            (response.encoded_len() as u64, Duration::ZERO)
-        }
+        Response::Scan(_) | Response::ScanPage(_) => ReadUsage {
+            bytes: response.encoded_len() as u64,
+            time: Duration::ZERO,
+        },
         Response::Coprocessor(response) | Response::CoprocessorStream(response) => {
-            let (mut bytes, mut time) = usage(&response.exec_details_v2, response.data.len());
+            let mut total = usage(&response.exec_details_v2, response.data.len());
             // The top-level details do not include those of the batched regions.
             for part in &response.batch_responses {
-                let (part_bytes, part_time) = usage(&part.exec_details_v2, part.data.len());
-                bytes = bytes.saturating_add(part_bytes);
-                time = time.saturating_add(part_time);
+                let part_usage = usage(&part.exec_details_v2, part.data.len());
+                total.bytes = total.bytes.saturating_add(part_usage.bytes);
+                total.time = total.time.saturating_add(part_usage.time);
             }
-            (bytes, time)
+            total
         }
-        _ => (0, Duration::ZERO),
+        _ => ReadUsage::default(),
     }
 }
 
@@ -176,7 +188,7 @@ fn execution_usage(
     details: &Option<Box<kvrpcpb::ExecDetailsV2>>,
     result_len: usize,
     all_versions: bool,
-) -> (u64, Duration) {
+) -> ReadUsage {
     let details = details.as_deref();
     let scan = details.and_then(|details| details.scan_detail_v2.as_ref());
     let time = details.and_then(|details| details.time_detail_v2.as_ref());
@@ -186,13 +198,24 @@ fn execution_usage(
         None => result_len as u64,
     };
     let nanos = time.map_or(0, |time| time.process_wall_time_ns);
-    (bytes, Duration::from_nanos(nanos))
+    ReadUsage {
+        bytes,
+        time: Duration::from_nanos(nanos),
+    }
 }
 
-/// The traffic between zones that a request and its response of `bytes` cause. The other replicas
-/// of a write are taken to be in other zones.
-pub(super) fn cross_zone(work: RequestWork, is_cross_zone: bool, bytes: usize) -> Consumption {
-    let direct = if is_cross_zone { bytes as u64 } else { 0 };
+/// The traffic between zones that a request causes. `message_bytes` is the size of the request and
+/// its response. The other replicas of a write are assumed to be in other zones.
+pub(super) fn cross_zone(
+    work: RequestWork,
+    is_cross_zone: bool,
+    message_bytes: usize,
+) -> Consumption {
+    let direct = if is_cross_zone {
+        message_bytes as u64
+    } else {
+        0
+    };
     match work {
         RequestWork::Read => Consumption {
             read_cross_az_traffic_bytes: direct,
@@ -257,6 +280,10 @@ mod tests {
         RequestWork::Write { bytes, replicas }
     }
 
+    fn usage(bytes: u64, time: Duration) -> ReadUsage {
+        ReadUsage { bytes, time }
+    }
+
     fn details(read: u64, nanos: u64) -> Option<Box<kvrpcpb::ExecDetailsV2>> {
         Some(Box::new(kvrpcpb::ExecDetailsV2 {
             scan_detail_v2: Some(kvrpcpb::ScanDetailV2 {
@@ -317,7 +344,8 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(work(put), written(6));
-        // The store and the number of replicas come from the region, not from the message.
+
+        // The source of a request decides whether it is exempt, for reads and writes alike.
         let get = kvrpcpb::BatchGetRequest::default().into();
         assert!(!is_exempt("", &get, false));
         let prewrite = kvrpcpb::PrewriteRequest::default().into();
@@ -360,13 +388,13 @@ mod tests {
         };
         assert_eq!(
             read_usage(&response(details(80, 0)), false),
-            (80, Duration::ZERO)
+            usage(80, Duration::ZERO)
         );
-        assert_eq!(read_usage(&response(None), false), (4, Duration::ZERO));
+        assert_eq!(read_usage(&response(None), false), usage(4, Duration::ZERO));
         for (processed, total, expected) in [(80, 100, [80, 100]), (100, 80, [100, 100])] {
             let response = response(with_total(details(processed, 0), total));
             assert_eq!(
-                [false, true].map(|all| read_usage(&response, all).0),
+                [false, true].map(|all| read_usage(&response, all).bytes),
                 expected
             );
         }
@@ -389,8 +417,8 @@ mod tests {
             ..Default::default()
         });
         let nanos = Duration::from_nanos(1000 + 100 + 200);
-        assert_eq!(read_usage(&response, false), (80 + 10 + 20 + 8, nanos));
-        assert_eq!(read_usage(&response, true), (100 + 15 + 25 + 8, nanos));
+        assert_eq!(read_usage(&response, false), usage(80 + 10 + 20 + 8, nanos));
+        assert_eq!(read_usage(&response, true), usage(100 + 15 + 25 + 8, nanos));
     }
 
     // PD's client: TestRequestAndResponseConsumption
@@ -451,7 +479,7 @@ mod tests {
                 ..Default::default()
             }));
             assert_eq!(
-                [false, true].map(|all| execution_usage(&details, 0, all).0),
+                [false, true].map(|all| execution_usage(&details, 0, all).bytes),
                 expected
             );
         }
@@ -467,6 +495,9 @@ mod tests {
             }],
             ..Default::default()
         });
-        assert_eq!(read_usage(&response, false), (u64::MAX, Duration::ZERO));
+        assert_eq!(
+            read_usage(&response, false),
+            usage(u64::MAX, Duration::ZERO)
+        );
     }
 }

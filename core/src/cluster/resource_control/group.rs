@@ -18,8 +18,8 @@ const AMPLIFICATION: f64 = 1.1;
 /// The time for which a response is awaited, unless PD is always slow (PD:
 /// `ltb-token-rpc-max-delay`).
 const RESPONSE_TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// The least time after which a response of PD is late.
-const LATE_MIN: Duration = Duration::from_millis(10);
+/// The shortest wait for PD's response before the group gets credit.
+const CREDIT_DELAY_MIN: Duration = Duration::from_millis(10);
 
 /// The settings of a group, from PD.
 #[derive(Clone, Debug, PartialEq)]
@@ -57,6 +57,7 @@ impl Settings {
     }
 }
 
+/// The rate limiter of one resource group.
 #[derive(Clone, Debug)]
 pub(crate) struct GroupLimiter {
     pub(crate) settings: Settings,
@@ -67,10 +68,12 @@ pub(crate) struct GroupLimiter {
     demand: f64,
     /// The average demand per second.
     demand_per_second: f64,
+    /// The start time of the last request to PD.
     requested_at: Instant,
     /// `requested_at` of the last request to PD that has ended.
     completed_request_began: Instant,
-    /// Whether PD has lent all of its last grant, so that the group may be at its limit.
+    /// Whether PD has spread its last grant over a whole period, so that the group may be at its
+    /// limit.
     is_limited: bool,
     /// The duration of the request for that grant.
     latency: Duration,
@@ -164,19 +167,19 @@ impl GroupLimiter {
         self.unreported = sum(&self.unreported, used);
     }
 
-    /// The consumption of completed requests on other stores since the last request to `store`,
-    /// which uses it for scheduling.
-    pub(super) fn penalty(&mut self, store: u64) -> Consumption {
-        let known = self.accounted_by_store.insert(store, self.completed);
-        let known = known.unwrap_or(self.completed);
-        combine(&self.completed, &known, |all, known| all - known)
+    /// Returns the consumption of completed requests on other stores since the last request to
+    /// `store`, which uses it for scheduling. Records it as accounted for at that store.
+    pub(super) fn take_penalty(&mut self, store: u64) -> Consumption {
+        let previous = self.accounted_by_store.insert(store, self.completed);
+        let accounted = previous.unwrap_or(self.completed);
+        combine(&self.completed, &accounted, |total, part| total - part)
     }
 
     /// Records the total consumption of a request that `store` has completed.
     pub(super) fn on_response(&mut self, store: u64, used: &Consumption) {
         self.completed = sum(&self.completed, used);
-        if let Some(known) = self.accounted_by_store.get_mut(&store) {
-            *known = sum(known, used);
+        if let Some(accounted) = self.accounted_by_store.get_mut(&store) {
+            *accounted = sum(accounted, used);
         }
     }
 
@@ -197,34 +200,35 @@ impl GroupLimiter {
             .is_some_and(|from| from <= now)
     }
 
-    /// The request to PD, if one is due.
+    /// Begins a request to PD, if one is due. The request takes the unreported consumption.
     pub(crate) fn token_request(&mut self, now: Instant) -> Option<TokenBucketRequest> {
         let elapsed = now.since(self.requested_at);
-        if !self.is_used() || !(self.is_low(now) || elapsed >= PERIOD) {
+        let is_due = self.is_used() && (self.is_low(now) || elapsed >= PERIOD);
+        if !is_due {
             return None;
         }
 
         // After a second or more, the latest demand has half the weight in the average.
         let elapsed = elapsed.as_secs_f64().max(1.0);
         self.demand_per_second = (self.demand_per_second + self.demand / elapsed) / 2.0;
-        let needed = (self.needed() * AMPLIFICATION).max(self.demand);
+        let wanted = (self.needed() * AMPLIFICATION).max(self.demand);
         self.demand = 0.0;
         self.requested_at = now;
 
         // The clients of a group that is at its limit would exceed the limit if PD's usual latency
         // gave each of them credit.
-        let late_after = if self.is_limited {
-            LATE_MIN.max(2 * self.latency)
+        let credit_delay = if self.is_limited {
+            CREDIT_DELAY_MIN.max(2 * self.latency)
         } else {
-            LATE_MIN
+            CREDIT_DELAY_MIN
         };
         self.credit = Some(Credit {
-            since: now + late_after,
+            since: now + credit_delay,
             fill_rate: self.settings.fill_rate,
         });
 
         let item = RequestUnitItem {
-            value: (needed - self.bucket.available(now)).max(0.0),
+            value: (wanted - self.bucket.available(now)).max(0.0),
             ..Default::default()
         };
         let items = token_bucket_request::RequestRu {
@@ -272,12 +276,12 @@ impl GroupLimiter {
         requested_at: Instant,
         granted: &GrantedRuTokenBucket,
     ) {
-        let tokens = granted.granted_tokens.unwrap_or_default();
-        let has_tokens = tokens.tokens.is_finite() && tokens.tokens > 0.0;
+        let bucket = granted.granted_tokens.unwrap_or_default();
+        let has_tokens = bucket.tokens.is_finite() && bucket.tokens > 0.0;
         let grant = Grant {
-            tokens: if has_tokens { tokens.tokens } else { 0.0 },
+            tokens: if has_tokens { bucket.tokens } else { 0.0 },
             over: Duration::from_millis(granted.trickle_time_ms.try_into().unwrap_or(0)),
-            capacity: tokens.settings.unwrap_or_default().burst_limit.into(),
+            capacity: bucket.settings.unwrap_or_default().burst_limit.into(),
         };
         self.has_reserve = has_tokens && grant.over.is_zero();
         self.is_limited = grant.over >= PERIOD;
@@ -440,14 +444,14 @@ mod tests {
     #[test]
     fn the_penalty_is_the_consumption_on_other_stores_since_the_last_request() {
         let mut group = group(100);
-        assert_eq!(group.penalty(1), read(0.0));
+        assert_eq!(group.take_penalty(1), read(0.0));
         group.on_response(1, &read(1.0));
-        assert_eq!(group.penalty(1), read(0.0));
-        assert_eq!(group.penalty(2), read(0.0));
+        assert_eq!(group.take_penalty(1), read(0.0));
+        assert_eq!(group.take_penalty(2), read(0.0));
         group.on_response(2, &read(5.0));
         group.on_response(2, &read(6.0));
-        assert_eq!(group.penalty(1), read(11.0));
-        assert_eq!(group.penalty(1), read(0.0));
+        assert_eq!(group.take_penalty(1), read(11.0));
+        assert_eq!(group.take_penalty(1), read(0.0));
     }
 
     #[test]

@@ -77,7 +77,7 @@ impl Units {
         group.report(&self.used);
         let context = ResourceControlContext {
             resource_group_name: call_context.resource_group_name.clone(),
-            penalty: Some(group.penalty(store)),
+            penalty: Some(group.take_penalty(store)),
             override_priority: match call_context.override_priority {
                 0 => group.settings.priority.into(),
                 own => own,
@@ -89,11 +89,11 @@ impl Units {
     /// Charges for the response. Returns the consumption beyond what [`send`](Self::send) returned.
     pub(crate) fn settle(&self, now: Instant, store: u64, response: &Response) -> Consumption {
         let mut group = self.group.lock();
-        let more = group.settings.costs.of_response(self.work, response);
-        group.charge(now, cost::units(&more) - self.reserved);
-        group.report(&more);
-        group.on_response(store, &cost::sum(&self.used, &more));
-        more
+        let additional = group.settings.costs.of_response(self.work, response);
+        group.charge(now, cost::units(&additional) - self.reserved);
+        group.report(&additional);
+        group.on_response(store, &cost::sum(&self.used, &additional));
+        additional
     }
 
     /// Reports the traffic of a request to a store whose zone is known. `bytes` includes the

@@ -41,10 +41,10 @@ impl StoreChecks {
         let mut call = Call::new(io, &once, budget::UNLIMITED);
         let ranges = disjoint_ranges(regions);
         // The limit is doubled because some of the regions may have split.
-        let found = cluster.pd.scan_regions(&mut call, &ranges, 2 * PAGE).await;
+        let scanned = cluster.pd.scan_regions(&mut call, &ranges, 2 * PAGE).await;
 
         let mut hints = Vec::new();
-        for found in found.unwrap_or_default() {
+        for found in scanned.unwrap_or_default() {
             let Some(data) = loader.decode(found).filter(|data| !data.range.is_empty()) else {
                 continue;
             };
@@ -100,8 +100,9 @@ impl StoreChecks {
             for hint in hints.by_ref().take(allowance) {
                 tests.push(self.follow_hint(cluster, io, hint));
             }
-            let right = join_all(tests).await.into_iter().filter(|it| *it).count();
-            allowance = (2 * right).min(ALLOWANCE_MAX);
+            let results = join_all(tests).await;
+            let confirmed = results.into_iter().filter(|is_leader| *is_leader).count();
+            allowance = (2 * confirmed).min(ALLOWANCE_MAX);
         }
     }
 
@@ -111,13 +112,14 @@ impl StoreChecks {
         self: &Arc<Self>,
         cluster: &Arc<Cluster>,
         io: &Io<'_>,
-        LeaderHint { region, index }: LeaderHint,
+        hint: LeaderHint,
     ) -> bool {
-        let is_right =
-            cluster.stores.query_leader(io, &region, index).await == FoundLeader::Confirmed(index);
-        if is_right {
+        let LeaderHint { region, index } = hint;
+        let found = cluster.stores.query_leader(io, &region, index).await;
+        let is_leader = found == FoundLeader::Confirmed(index);
+        if is_leader {
             self.switch_leader(cluster, io, &region, index);
         }
-        is_right
+        is_leader
     }
 }

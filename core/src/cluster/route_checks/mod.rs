@@ -63,12 +63,12 @@ struct ChecksState {
 struct RegionCheck {
     region: Arc<CachedRegion>,
     /// Wakes the requests that wait for the check, so it is dropped outside of the lock.
-    end: CompletionGuard<()>,
+    completion: CompletionGuard<()>,
 }
 
 /// A check that was requested. The check continues if this handle is dropped.
 pub(crate) struct RequestedCheck {
-    end: Arc<Flight<()>>,
+    completion: Arc<Flight<()>>,
     /// The time that the last check has taken, if the requested check does not wait for a later
     /// round.
     pub(crate) expected_time: Option<Duration>,
@@ -77,11 +77,11 @@ pub(crate) struct RequestedCheck {
 impl RequestedCheck {
     /// Waits until the check has ended. Its result is in the region cache.
     pub(crate) async fn ended(&self) {
-        let _ = self.end.wait().await;
+        let _ = self.completion.wait().await;
     }
 }
 
-/// The number of rounds after which PD is asked about the regions that no request waits for.
+/// The number of rounds after which PD is queried for the regions that no request waits for.
 const ROUNDS_WITHOUT_PD_MAX: u32 = 2;
 
 impl Cluster {
@@ -102,10 +102,10 @@ impl Cluster {
         let mut state = checks.state.lock();
         let check = state.schedule.request(region.id(), || RegionCheck {
             region,
-            end: CompletionGuard::default(),
+            completion: CompletionGuard::default(),
         })?;
         let is_deferred = check.stage == CheckStage::Deferred;
-        let end = check.data.end.flight();
+        let completion = check.data.completion.flight();
         let is_first_round = state.schedule.begin_first_round(now);
         drop(state);
 
@@ -124,7 +124,10 @@ impl Cluster {
         } else {
             None
         };
-        Some(RequestedCheck { end, expected_time })
+        Some(RequestedCheck {
+            completion,
+            expected_time,
+        })
     }
 
     /// Claims a request about the address or the liveness of a store that does not respond. Only
@@ -163,20 +166,27 @@ impl StoreChecks {
     /// PD in its second half.
     async fn run_rounds(self: &Arc<Self>, cluster: &Arc<Cluster>, io: &Io<'_>) {
         while sleep(io, ROUND_INTERVAL / 2, Why::StoreProbe).await.is_ok() {
-            let end = io.now() + ROUND_INTERVAL / 2;
-            self.finish_at_pd(cluster, io, end).await;
-            io.sleep_until(end, Why::StoreProbe).await;
+            let round_end = io.now() + ROUND_INTERVAL / 2;
+            self.finish_at_pd(cluster, io, round_end).await;
+            io.sleep_until(round_end, Why::StoreProbe).await;
             let now = io.now();
-            if !self.state.lock().schedule.begin_round(now) {
+            let has_checks = self.state.lock().schedule.begin_round(now);
+            if !has_checks {
                 return;
             }
             self.start_queries(cluster, io);
         }
     }
 
-    /// Asks PD about the checks that have no result, and ends them by `end`. The request also has
-    /// other regions of the store, since the rate limit may prevent their checks at the replicas.
-    async fn finish_at_pd(self: &Arc<Self>, cluster: &Arc<Cluster>, io: &Io<'_>, end: Instant) {
+    /// Queries PD for the checks that have no result, and ends them by `deadline`. The request also
+    /// has other regions of the store, since the rate limit may prevent their checks at the
+    /// replicas.
+    async fn finish_at_pd(
+        self: &Arc<Self>,
+        cluster: &Arc<Cluster>,
+        io: &Io<'_>,
+        deadline: Instant,
+    ) {
         let waiting: Vec<Arc<CachedRegion>> = {
             let mut state = self.state.lock();
             let started = state.schedule.start_at_pd(PAGE).into_iter();
@@ -192,22 +202,24 @@ impl StoreChecks {
         let checks = self.clone();
         let cluster = cluster.clone();
         let mut regions = waiting.clone();
-        let asked = self
+        let query = self
             .at_pd
             .join(io, "check_routes", (), move |io| async move {
                 io.never_report_slow();
-                regions.extend(checks.unchecked_regions(&cluster, PAGE - regions.len(), io.now()));
+                let limit = PAGE - regions.len();
+                regions.extend(checks.next_unchecked_regions(&cluster, limit, io.now()));
                 checks.query_pd(&cluster, &io, regions).await;
             });
-        // If PD hangs, the next round still asks the replicas.
-        let _ = until(io, Some(end), Why::Response, asked).await;
+        // If PD hangs, the next round still queries the replicas.
+        let _ = until(io, Some(deadline), Why::Response, query).await;
         for region in waiting {
-            self.end(region.id());
+            self.end_check(region.id());
         }
     }
 
-    /// The next cached regions of the store that this round has not checked, `limit` at most.
-    fn unchecked_regions(
+    /// Moves the cursor past the next `limit` cached regions of the store, and returns those that
+    /// this round has not checked.
+    fn next_unchecked_regions(
         &self,
         cluster: &Cluster,
         limit: usize,
@@ -238,6 +250,8 @@ impl StoreChecks {
         }
     }
 
+    /// Queries the replicas of a region for its leader. If they give no response, the check stays
+    /// open for the request to PD in the second half of the round.
     async fn query_replicas(
         self: &Arc<Self>,
         cluster: &Arc<Cluster>,
@@ -264,7 +278,7 @@ impl StoreChecks {
             state.query_time = time;
         }
         if has_result {
-            self.end(id);
+            self.end_check(id);
         }
     }
 
@@ -297,11 +311,11 @@ impl StoreChecks {
             let signal = Signal::Marked(AvoidReason::LeaderLeft);
             cluster.stores.observe(io, &self.store, signal);
         }
-        self.end(region);
+        self.end_check(region);
         self.start_queries(cluster, io);
     }
 
-    fn end(&self, region: u64) {
+    fn end_check(&self, region: u64) {
         // Dropping the check wakes its waiters, so the lock is released first.
         let ended = self.state.lock().schedule.end(region);
         drop(ended);

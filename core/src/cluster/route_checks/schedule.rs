@@ -127,12 +127,17 @@ impl<T> CheckSchedule<T> {
             .iter()
             .filter(|(_, check)| check.stage == CheckStage::Running);
         let mut regions: Vec<u64> = running.map(|(region, _)| *region).take(limit).collect();
-        let free = limit - regions.len();
-        regions.extend(std::iter::from_fn(|| self.dequeue()).take(free));
+        while regions.len() < limit {
+            let Some(region) = self.dequeue() else {
+                break;
+            };
+            regions.push(region);
+        }
         let checks = regions.iter().filter_map(|region| self.checks.get(region));
         checks.map(|check| &check.data).collect()
     }
 
+    /// Marks the next queued check as running, and returns its region.
     fn dequeue(&mut self) -> Option<u64> {
         loop {
             let region = self.queue.pop_front()?;
@@ -145,7 +150,7 @@ impl<T> CheckSchedule<T> {
         }
     }
 
-    /// Whether the replicas of a region were asked in this round.
+    /// Whether the replicas of a region were queried in this round.
     pub(super) fn has_started(&self, region: u64) -> bool {
         self.started.contains(&region)
     }

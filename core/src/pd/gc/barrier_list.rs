@@ -65,6 +65,7 @@ impl PdClient {
         for (index, keyspace_scope) in self.scopes().enumerate() {
             let request = pdpb::GetGcStateRequest {
                 keyspace_scope,
+                // The global barriers are the same in every scope.
                 include_global_gc_barriers: index == 0,
                 ..Default::default()
             };
@@ -72,20 +73,21 @@ impl PdClient {
                 Err(Error::Unsupported(_)) => return self.services_at(call, leader, now).await,
                 response => response?,
             };
-            for it in response.gc_state.into_iter().flat_map(|it| it.gc_barriers) {
+            let scoped = response.gc_state.into_iter();
+            for barrier in scoped.flat_map(|state| state.gc_barriers) {
                 barriers.push(BarrierInfo::new(
-                    it.barrier_id,
-                    it.barrier_ts,
-                    it.ttl_seconds,
+                    barrier.barrier_id,
+                    barrier.barrier_ts,
+                    barrier.ttl_seconds,
                     false,
                 ));
             }
             let global = response.global_gc_barriers.into_iter();
-            for it in global.flat_map(|it| it.barriers) {
+            for barrier in global.flat_map(|list| list.barriers) {
                 barriers.push(BarrierInfo::new(
-                    it.barrier_id,
-                    it.barrier_ts,
-                    it.ttl_seconds,
+                    barrier.barrier_id,
+                    barrier.barrier_ts,
+                    barrier.ttl_seconds,
                     true,
                 ));
             }

@@ -119,19 +119,19 @@ impl PdClient {
         round::excluded_keyspaces(&separate, is_next_gen)
     }
 
-    /// Makes snapshots below `target` invalid, or below the lowest barrier if that is lower. `held`
-    /// is kept until no request is in flight any more, which can be after the future is dropped.
+    /// Makes snapshots below `target` invalid, or below the lowest barrier if that is lower.
+    /// `guard` is kept until no request is in flight, which can be after the future is dropped.
     pub(crate) async fn advance_txn_safe_point(
         self: &Arc<Self>,
         call: &mut Call<'_>,
         target: Timestamp,
-        held: Arc<dyn Send + Sync>,
+        guard: Arc<dyn Send + Sync>,
     ) -> Result<Advanced> {
         retry_on_leader!(self, call, |leader| self.advance_at(
             call,
             &leader,
             target,
-            held.clone()
+            guard.clone()
         ))
     }
 
@@ -140,7 +140,7 @@ impl PdClient {
         call: &mut Call<'_>,
         leader: &Arc<str>,
         target: Timestamp,
-        held: Arc<dyn Send + Sync>,
+        guard: Arc<dyn Send + Sync>,
     ) -> Result<Advanced> {
         let request = pdpb::AdvanceTxnSafePointRequest {
             keyspace_scope: self.own_scope(),
@@ -150,10 +150,13 @@ impl PdClient {
         match self.call_member(call, leader, request.clone()).await {
             Err(Error::Unsupported(_)) => {}
             // PD's own text suggests a setting with which classic TiKV can lose writes.
-            Err(Error::Pd { call, message }) if ServerText::GcInSharedKeyspace.is_in(&message) => {
+            Err(Error::Pd {
+                call: method,
+                message,
+            }) if ServerText::GcInSharedKeyspace.is_in(&message) => {
                 let message = "ErrGCOnInvalidKeyspace: this keyspace shares the safe point of the \
                                cluster; run GC from a client without a keyspace";
-                return Err(Error::pd(call, message));
+                return Err(Error::pd(method, message));
             }
             response => return Ok(response?.into()),
         }
@@ -166,16 +169,15 @@ impl PdClient {
         let pd = self.clone();
         let member = leader.clone();
         let advancing = detached(call.io(), "advance_txn_safe_point", async move |io| {
-            let _held = held;
+            let _guard = guard;
             let mut call = Call::new(&io, &pd.call_options, budget::UNLIMITED).with_deadline(None);
             pd.service_safe_points(&member)
                 .advance(&mut call, target)
                 .await
         });
-        let advanced = call
-            .wait(Why::Response, async { advancing.await? })
-            .await
-            .map_err(|error| error.or_last(|| self.outage_cause()))??;
+        let waited = call.wait(Why::Response, async { advancing.await? }).await;
+        let task_result = waited.map_err(|error| error.or_last(|| self.outage_cause()))?;
+        let advanced = task_result?;
 
         // If the member was upgraded meanwhile, its cache has missed the write.
         match self.call_member(call, leader, request).await {
@@ -256,6 +258,8 @@ impl PdClient {
             let lowest = retry_on_leader!(self, call, |leader| self
                 .service_safe_points(&leader)
                 .update(call, id, at.previous(), ttl));
+            // PD stores no service safe point below the lowest one, so a minimum below `at` shows
+            // that it has stored this one.
             if lowest?.min_safe_point < at.as_u64() {
                 return Ok(());
             }
@@ -284,6 +288,7 @@ impl PdClient {
                     let older = self.service_safe_points(leader);
                     return older.set_barrier(call, id, at, ttl_seconds).await;
                 }
+                // The safe point has passed `at.previous()`, but a barrier at `at` may still hold.
                 Err(error) if ServerText::BarrierBehindSafePoint.is_in_error(&error) => {
                     self.call_member(call, leader, request(at)).await?
                 }

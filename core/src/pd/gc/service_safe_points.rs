@@ -52,15 +52,17 @@ impl ServiceSafePoints<'_> {
         let mut for_cluster = call.split();
         let mut for_keyspace = call.split();
         let request = pdpb::GetGcSafePointRequest::default();
-        let (saved, own, gc) = join3(
+        let (cluster_entries, keyspace_safe_point, gc_response) = join3(
             self.metadata(&mut for_cluster, SAFE_POINT_KEY, ""),
             self.keyspace_safe_point(&mut for_keyspace),
             self.pd.call_member(call, self.member, request),
         )
         .await;
-        let gc_safe_point = gc?.safe_point.into();
-        // These stores collect every keyspace by the cluster's safe point, so both apply.
-        let txn_safe_point = parse_safe_point(SAFE_POINT_KEY, saved?.first())?.max(own?);
+        let gc_safe_point = gc_response?.safe_point.into();
+        let cluster_safe_point = parse_safe_point(SAFE_POINT_KEY, cluster_entries?.first())?;
+        // The stores of such a cluster collect every keyspace by the cluster's safe point, so both
+        // safe points apply.
+        let txn_safe_point = cluster_safe_point.max(keyspace_safe_point?);
         Ok(GcState::new(txn_safe_point, gc_safe_point))
     }
 
@@ -101,14 +103,18 @@ impl ServiceSafePoints<'_> {
         }
 
         let saved = self.state(call).await?.txn_safe_point;
-        let known = self.pd.gc_settings.effective_safe_point(saved);
-        let mut old = known;
-        if saved < new.max(known) {
-            old = old.max(self.save_txn_safe_point(call, new.max(known)).await?);
+        let effective = self.pd.gc_settings.effective_safe_point(saved);
+        let mut old = effective;
+        // The write comes before the check of `target`: it also restores a higher value that an
+        // earlier attempt has overwritten.
+        let to_save = new.max(effective);
+        if saved < to_save {
+            let replaced = self.save_txn_safe_point(call, to_save).await?;
+            old = old.max(replaced);
         }
-        if known > target {
+        if effective > target {
             let message =
-                format!("the safe point is {known} already; it can't go back to {target}");
+                format!("the safe point is {effective} already; it can't go back to {target}");
             return Err(Error::pd("AdvanceTxnSafePoint", message));
         }
         let new = new.max(old).min(target);
