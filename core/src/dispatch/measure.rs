@@ -96,7 +96,8 @@ impl<'a> RangeTaskMeter<'a> {
         }
     }
 
-    /// Looks up the next part, which is done only when fewer parts than the limit are running.
+    /// Runs the lookup of the next part, and records the time since the previous lookup. That is
+    /// the wait for a free slot: a part is looked up only while fewer than the limit are running.
     pub(super) async fn next_part<T>(&self, lookup: impl Future<Output = T>) -> T {
         let started = *self.started.lock();
         if let Some(started) = started {

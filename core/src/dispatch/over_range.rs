@@ -111,36 +111,68 @@ pub(crate) enum RangeTimeout {
     EachStep,
 }
 
+impl RangeTimeout {
+    /// The deadline that all tasks and region lookups share, if there is one.
+    fn shared_deadline(self, call: &Call<'_>) -> Option<Instant> {
+        match self {
+            RangeTimeout::DropsTasks | RangeTimeout::EndsTasks => call.deadline(),
+            RangeTimeout::EachStep => None,
+        }
+    }
+
+    /// The time at which running tasks are dropped, given their shared `deadline`.
+    fn drops_tasks_at(self, deadline: Option<Instant>) -> Option<Instant> {
+        match self {
+            RangeTimeout::DropsTasks => deadline,
+            RangeTimeout::EndsTasks | RangeTimeout::EachStep => None,
+        }
+    }
+}
+
+/// The options of [`for_each_part`].
+#[derive(Clone, Copy)]
+pub(crate) struct PartOptions {
+    /// The name of the range task in metrics.
+    pub(crate) name: &'static str,
+    pub(crate) timeout: RangeTimeout,
+    /// The most parts that run at once.
+    pub(crate) concurrency: usize,
+    /// The most regions in one part.
+    pub(crate) regions_per_part: usize,
+}
+
+impl PartOptions {
+    fn check(&self) -> Result<()> {
+        if self.concurrency == 0 || self.regions_per_part == 0 {
+            let message = "concurrency and regions_per_task of a range task must not be zero";
+            return Err(Error::invalid_argument(message));
+        }
+        Ok(())
+    }
+}
+
 /// Runs `task` on each part of `range`, and returns the number of regions. The first error drops
 /// the running tasks.
 pub(crate) async fn for_each_part(
     handle: &ClientHandle,
-    (name, timeout): (&'static str, RangeTimeout),
+    options: PartOptions,
     range: KeyRange,
-    concurrency: usize,
-    regions_per_part: usize,
     task: PartTask<'_>,
     mut on_progress: OnProgress<'_>,
 ) -> Result<usize> {
     let run = counted!(handle, "for_each", UNLIMITED, |call| {
-        if concurrency == 0 || regions_per_part == 0 {
-            let message = "concurrency and regions_per_task of a range task must not be zero";
-            return Err(Error::invalid_argument(message));
-        }
+        options.check()?;
         let range = (!range.is_empty()).then_some(range);
         let mut progress = Progress {
             regions: 0,
             remaining: range.clone(),
         };
-        let meter = RangeTaskMeter::new(call.io(), name);
-        let deadline = match timeout {
-            RangeTimeout::DropsTasks | RangeTimeout::EndsTasks => call.deadline(),
-            RangeTimeout::EachStep => None,
-        };
+        let meter = RangeTaskMeter::new(call.io(), options.name);
+        let deadline = options.timeout.shared_deadline(call);
 
         let lookups = Gauge::default();
         let next = |rest| {
-            let lookup = next_part(handle, rest, regions_per_part, deadline, &lookups);
+            let lookup = next_part(handle, rest, options.regions_per_part, deadline, &lookups);
             meter.next_part(lookup)
         };
         let parts = stream::try_unfold(Unstarted::new(range), next);
@@ -148,32 +180,53 @@ pub(crate) async fn for_each_part(
             let ended = meter.part(part.regions, task(part.range.clone(), deadline));
             ended.map_ok(move |()| part)
         };
+        let config = &handle.call_options.config;
         // Boxed, since the compiler can't prove `Send` for this stream inside an async function.
-        let mut done = run_parts(&handle.call_options.config, concurrency, parts, work).boxed();
+        let mut finished = run_parts(config, options.concurrency, parts, work).boxed();
 
-        let count = async {
+        let all_parts = async {
             let mut ahead = BTreeMap::new();
-            while let Some(part) = done.try_next().await? {
+            while let Some(part) = finished.try_next().await? {
                 progress.add(part, &mut ahead);
                 on_progress(&progress);
             }
             Ok(progress.regions)
         };
-        let end = match timeout {
-            RangeTimeout::DropsTasks => deadline,
-            RangeTimeout::EndsTasks | RangeTimeout::EachStep => None,
-        };
-        match until(call.io(), end, Why::RangeTask, count).await {
-            Err(late) if lookups.count() > 0 => {
-                Err(late.or_last(|| handle.cluster.pd.outage_cause()))
-            }
-            Ok(Err(Error::DeadlineExceeded(late))) if timeout == RangeTimeout::EndsTasks => {
-                Err(call.deadline_exceeded(Why::RangeTask, late.last))
-            }
-            ended => ended?,
+        let drop_at = options.timeout.drops_tasks_at(deadline);
+        // `finished` outlives the wait, so `lookups` still counts a lookup that the deadline has
+        // interrupted.
+        match until(call.io(), drop_at, Why::RangeTask, all_parts).await {
+            Ok(Ok(regions)) => Ok(regions),
+            Ok(Err(error)) => Err(error_of_part(call, options.timeout, error)),
+            Err(error) => Err(error_of_wait(handle, &lookups, error)),
         }
     });
     run.await
+}
+
+/// The error of a range task, after one of its parts or region lookups has failed with `error`.
+///
+/// With [`RangeTimeout::EndsTasks`], a timeout names the step that happened to be running. The
+/// deadline is that of the whole range task, so the new error names that, and keeps the cause.
+fn error_of_part(call: &Call<'_>, timeout: RangeTimeout, error: Error) -> Error {
+    match error {
+        Error::DeadlineExceeded(exceeded) if timeout == RangeTimeout::EndsTasks => {
+            call.deadline_exceeded(Why::RangeTask, exceeded.last)
+        }
+        error => error,
+    }
+}
+
+/// The error of a range task, after the wait for its parts has ended early with `error`.
+///
+/// A timeout from [`until`] has no cause. If a region lookup is still in flight, the range task was
+/// waiting for PD, so PD's last error becomes the cause.
+fn error_of_wait(handle: &ClientHandle, lookups: &Gauge, error: Error) -> Error {
+    if lookups.count() > 0 {
+        error.or_last(|| handle.cluster.pd.outage_cause())
+    } else {
+        error
+    }
 }
 
 /// The parts that are cut but not started, and the range behind them.
@@ -191,7 +244,8 @@ impl Unstarted {
     }
 }
 
-/// Returns the next part of up to `limit` regions, and the remainder.
+/// Returns the next part of up to `limit` regions, and the remainder. While it loads regions, it is
+/// counted in `lookups`.
 async fn next_part(
     handle: &ClientHandle,
     mut unstarted: Unstarted,

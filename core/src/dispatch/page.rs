@@ -151,22 +151,32 @@ impl Page {
         let beyond = self.key(limit as usize);
         reject(beyond, "is beyond the requested row limit")?;
 
+        let unordered = self.first_unordered(reverse);
+        let unordered = unordered.and_then(|index| self.key(index));
+        reject(unordered, "is out of order")?;
+
+        // The rows are in order, so it is enough to check the first and the last.
+        let mut ends = self.key(0).into_iter().chain(self.last_key());
+        let outside = ends.find(|key| !part.contains(key));
+        reject(outside, "lies outside the requested range")
+    }
+
+    /// The index of the first row whose key is not past the previous key, in the scan's direction.
+    fn first_unordered(&self, reverse: bool) -> Option<usize> {
         let order = if reverse {
             Ordering::Greater
         } else {
             Ordering::Less
         };
-        let mut previous = None;
-        let unordered = self.iter().position(|(key, _)| {
-            let previous = previous.replace(key);
-            previous.is_some_and(|previous| previous.cmp(key) != order)
-        });
-        let unordered = unordered.and_then(|index| self.key(index));
-        reject(unordered, "is out of order")?;
-
-        let mut ends = self.key(0).into_iter().chain(self.last_key());
-        let outside = ends.find(|key| !part.contains(key));
-        reject(outside, "lies outside the requested range")
+        let mut rows = self.iter().enumerate();
+        let (_, (mut previous, _)) = rows.next()?;
+        for (index, (key, _)) in rows {
+            if previous.cmp(key) != order {
+                return Some(index);
+            }
+            previous = key;
+        }
+        None
     }
 }
 

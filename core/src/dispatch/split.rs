@@ -41,25 +41,29 @@ pub(crate) async fn split_and_scatter(
 ) -> Result<Vec<u64>> {
     let count = u32::try_from(keys.len()).unwrap_or(u32::MAX);
     let mut call = call.step(count.saturating_mul(BUDGET_PER_KEY_MS).min(BUDGET_MAX_MS));
-    let (new, split) = split(cluster, &mut call, keys).await;
+    let outcome = split(cluster, &mut call, keys).await;
     // Also after a failed split: a retry would not report these regions as new.
     let scattered = match group {
-        Some(group) => scatter_all(cluster, &call, &new, group).await,
+        Some(group) => scatter_all(cluster, &call, &outcome.new_regions, group).await,
         None => Ok(()),
     };
-    split.and(scattered)?;
+    outcome.result.and(scattered)?;
     if let Some(timeout) = wait {
         let end = call.now() + timeout;
         let deadline = call.deadline().map_or(end, |deadline| deadline.min(end));
         let mut call = call.step(budget::UNLIMITED).with_deadline(Some(deadline));
-        for region in &new {
+        for region in &outcome.new_regions {
             until_scattered(cluster, &mut call, *region).await?;
         }
     }
-    Ok(new)
+    Ok(outcome.new_regions)
 }
 
 /// Requests the scattering of each region. Returns the first error.
+///
+/// PD refuses a region that has been merged away, so the other regions are still scattered after a
+/// refusal. Each refusal counts as [`BUDGET_PER_KEY_MS`], up to a total of [`BUDGET_MAX_MS`]. Any
+/// other failure stops the scattering.
 async fn scatter_all(
     cluster: &Arc<Cluster>,
     call: &Call<'_>,
@@ -67,17 +71,18 @@ async fn scatter_all(
     group: &str,
 ) -> Result<()> {
     let mut spent_ms = 0;
-    let mut failed = None;
+    let mut first_error = None;
     for region in regions {
         let mut step = call.step(BUDGET_PER_KEY_MS).keeping_budget();
         let mut scattered = cluster.pd.scatter(&mut step, *region, group).await;
-        // PD refuses a region that has been merged away. The others are still scattered.
-        let last = match &scattered {
-            Err(Error::Unavailable(gave_up)) => Some(&gave_up.last),
+        let last_cause = match &scattered {
+            Err(Error::Unavailable(unavailable)) => Some(&unavailable.last),
             _ => None,
         };
-        let is_refused = matches!(last, Some(Error::Pd { .. })) && !cluster.pd.is_lost();
-        let is_outage = last.is_some() && !is_refused;
+        let is_refused = matches!(last_cause, Some(Error::Pd { .. })) && !cluster.pd.is_lost();
+        let is_outage = last_cause.is_some() && !is_refused;
+        // The step's budget only bounds the retries of a refusal. During an outage, a call that
+        // retries until its deadline continues with its own limits.
         if is_outage && call.tries_until_deadline() && !call.uses_default_limits(BackoffKind::PdRpc)
         {
             scattered = cluster.pd.scatter(&mut call.split(), *region, group).await;
@@ -85,21 +90,24 @@ async fn scatter_all(
         let Err(error) = scattered else {
             continue;
         };
-        failed.get_or_insert(error);
+        first_error.get_or_insert(error);
         spent_ms += BUDGET_PER_KEY_MS;
         if !is_refused || spent_ms >= BUDGET_MAX_MS {
             break;
         }
     }
-    failed.map_or(Ok(()), Err)
+    first_error.map_or(Ok(()), Err)
 }
 
-/// Splits regions at sorted, distinct keys. Returns the new regions, even if some splits failed.
-async fn split(
-    cluster: &Arc<Cluster>,
-    call: &mut Call<'_>,
-    keys: &[Key],
-) -> (Vec<u64>, Result<()>) {
+/// The outcome of [`split()`].
+struct SplitOutcome {
+    /// The ids of the regions that were created, even if other splits have failed.
+    new_regions: Vec<u64>,
+    result: Result<()>,
+}
+
+/// Splits regions at sorted, distinct keys.
+async fn split(cluster: &Arc<Cluster>, call: &mut Call<'_>, keys: &[Key]) -> SplitOutcome {
     for key in keys {
         // A key at the start of a cached region would be skipped, although that region may have
         // been merged since.
@@ -109,13 +117,16 @@ async fn split(
         io: call.io(),
         keys,
         is_raw: cluster.regions.codec().mode() == KeyMode::Raw,
-        new: Mutex::new(Vec::new()),
+        new_regions: Mutex::new(Vec::new()),
         request_timeout: call.config().requests.timeout,
     };
     let policy = FanOutPolicy::new(KEYS_PER_REQUEST, CONCURRENCY);
     let items = (0..keys.len()).collect();
     let ended = fan_out(cluster, call, &work, items, policy).await;
-    (work.new.into_inner(), ended.map_err(Error::from))
+    SplitOutcome {
+        new_regions: work.new_regions.into_inner(),
+        result: ended.map_err(Error::from),
+    }
 }
 
 /// Waits until PD has scattered a region.
@@ -145,8 +156,11 @@ pub(crate) async fn presplit<K: Sync>(
     }
     // The writes themselves need the rest of the time.
     let now = call.now();
-    let half = call.deadline().map(|end| now + end.since(now) / 2);
-    let mut call = call.step(PRESPLIT_MS).with_deadline(half).keeping_budget();
+    let halfway = call.deadline().map(|end| now + end.since(now) / 2);
+    let mut call = call
+        .step(PRESPLIT_MS)
+        .with_deadline(halfway)
+        .keeping_budget();
     let _ = boxed(presplit_all(cluster, &mut call, items, key, weight)).await;
 }
 
@@ -172,13 +186,13 @@ async fn presplit_all<K>(
     if split_keys.is_empty() {
         return Ok(());
     }
-    let (new, split) = split(cluster, call, &split_keys).await;
-    // Also after a failed split.
-    for region in &new {
+    let outcome = split(cluster, call, &split_keys).await;
+    // The regions that were created are scattered even if other splits have failed.
+    for region in &outcome.new_regions {
         cluster.pd.scatter(call, *region, "").await?;
     }
-    split?;
-    for region in new {
+    outcome.result?;
+    for region in outcome.new_regions {
         until_scattered(cluster, call, region).await?;
     }
     Ok(())
@@ -189,8 +203,8 @@ struct SplitWork<'a> {
     keys: &'a [Key],
     is_raw: bool,
     request_timeout: Duration,
-    /// The new regions.
-    new: Mutex<Vec<u64>>,
+    /// The ids of the regions that the splits have created so far.
+    new_regions: Mutex<Vec<u64>>,
 }
 
 impl BatchWork for SplitWork<'_> {
@@ -243,8 +257,8 @@ impl BatchWork for SplitWork<'_> {
             });
         }
         let parts = response.regions.iter().map(|region| region.id);
-        let new = parts.filter(|id| *id != batch.region.id());
-        self.new.lock().extend(new);
+        let created = parts.filter(|id| *id != batch.region.id());
+        self.new_regions.lock().extend(created);
         let now = self.io.now();
         batch.region.invalidate(InvalidReason::EpochNotMatch, now);
         Ok(BatchOutcome::Done)

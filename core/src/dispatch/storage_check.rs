@@ -45,56 +45,66 @@ pub(crate) enum CheckedStore<'a> {
 pub(crate) async fn require(
     cluster: &Arc<Cluster>,
     call: &mut Call<'_>,
-    need: StoreRequirement,
-    probe: CheckedStore<'_>,
+    requirement: StoreRequirement,
+    store: CheckedStore<'_>,
 ) -> Result<()> {
     // API v2 always supports TTLs, and TiKV checks the API version of a request for one.
     let has_keyspace = cluster.pd.codec().keyspace().is_some();
-    if need == StoreRequirement::Ttl
+    if requirement == StoreRequirement::Ttl
         && (has_keyspace || cluster.supports_ttl.load(Ordering::Relaxed))
     {
         return Ok(());
     }
 
-    let request = || kvrpcpb::RawBatchPutRequest {
+    let probe = || kvrpcpb::RawBatchPutRequest {
         ttls: vec![1, 1],
         ..Default::default()
     };
-    let response = match probe {
+    let response = match store {
         CheckedStore::LeaderOf(key) => {
             let options = SendOptions::new(RequestKind::Write);
-            let request = |_: &CachedRegion| request();
+            let request = |_: &CachedRegion| probe();
             let (_, response) =
                 send_to(cluster, call, LookupKey::At(key), &options, request).await?;
             response
         }
         CheckedStore::Store(id) => {
-            let to = cluster.stores.endpoint(call, id).await?;
+            let endpoint = cluster.stores.endpoint(call, id).await?;
             let deadline = call.request_deadline(call.now(), call.config().requests.timeout)?;
-            let sent = cluster.stores.send(call, &to, request().into(), deadline);
-            let response = sent.await.map_err(|error| {
-                // The store's address may have changed.
-                cluster.stores.resolve_later(call.io(), vec![id]);
-                call.or_timeout(to.failure(error))
-            })?;
+            let sending = cluster
+                .stores
+                .send(call, &endpoint, probe().into(), deadline);
+            let result = sending.await;
+            let response = match result {
+                Ok(response) => response,
+                Err(error) => {
+                    // The store's address may have changed.
+                    cluster.stores.resolve_later(call.io(), vec![id]);
+                    return Err(call.or_timeout(endpoint.failure(error)));
+                }
+            };
             response_to::<kvrpcpb::RawBatchPutRequest>(response)?
         }
     };
 
-    check_refusal(need, &response.error)?;
-    if need == StoreRequirement::Ttl {
+    check_refusal(requirement, &response.error)?;
+    if requirement == StoreRequirement::Ttl {
         cluster.supports_ttl.store(true, Ordering::Relaxed);
     }
     Ok(())
 }
 
-/// Any response but the expected refusals is inconclusive, so it is an error.
-fn check_refusal(need: StoreRequirement, text: &str) -> Result<()> {
-    match (need, Refusal::of(text)) {
+/// Checks the error `text` of a probe. Any response but the expected refusals is inconclusive, so
+/// it is an error.
+fn check_refusal(requirement: StoreRequirement, text: &str) -> Result<()> {
+    match (requirement, Refusal::of(text)) {
         (_, Refusal::TtlCount) | (StoreRequirement::ApiVersion, Refusal::TtlNotEnabled) => Ok(()),
-        _ => refused(text).and(Err(Error::protocol(
-            "TiKV did not refuse a RawBatchPut with TTLs but without pairs",
-        ))),
+        _ => {
+            refused(text)?;
+            Err(Error::protocol(
+                "TiKV did not refuse a RawBatchPut with TTLs but without pairs",
+            ))
+        }
     }
 }
 
@@ -113,7 +123,7 @@ mod tests {
             ("", false, false),
         ] {
             let passes = [StoreRequirement::ApiVersion, StoreRequirement::Ttl]
-                .map(|need| check_refusal(need, text).is_ok());
+                .map(|requirement| check_refusal(requirement, text).is_ok());
             assert_eq!(passes, [has_api_version, has_ttl], "{text}");
         }
     }

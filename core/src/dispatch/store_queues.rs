@@ -1,6 +1,7 @@
 //! Runs the parts of a call, so that no store has more than a limit of them in flight.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::task::{Poll, ready};
 
 use futures_core::Stream;
 use futures_util::stream;
@@ -44,11 +45,11 @@ where
         {
             running.push(work(part).map(move |result| (store, result)));
         }
-        running.poll_next_unpin(cx).map(|ended| {
-            let (store, result) = ended?;
-            waiting.on_end(store);
-            Some(result)
-        })
+        let Some((store, result)) = ready!(running.poll_next_unpin(cx)) else {
+            return Poll::Ready(None);
+        };
+        waiting.on_end(store);
+        Poll::Ready(Some(result))
     })
 }
 
@@ -83,10 +84,13 @@ impl<P> StoreQueues<P> {
         self.ready.pop_front()
     }
 
-    /// Records that a part of `store` has ended.
+    /// Records that a part of `store` has ended, so that its next part may begin.
     fn on_end(&mut self, store: u64) {
-        let next = self.held.get_mut(&store).and_then(VecDeque::pop_front);
-        self.ready.extend(next.map(|part| (store, part)));
+        if let Some(held) = self.held.get_mut(&store)
+            && let Some(part) = held.pop_front()
+        {
+            self.ready.push_back((store, part));
+        }
     }
 }
 

@@ -56,13 +56,14 @@ where
                 may_be_applied,
             };
             let region = cluster.regions.locate(call, lookup).await.map_err(failed)?;
-            let repeated = may_be_applied.then(|| {
+            // Boxed, since it is rare, and would otherwise enlarge the future of every request.
+            let retry_options = may_be_applied.then(|| {
                 Box::new(SendOptions {
                     is_retry: true,
                     ..options.clone()
                 })
             });
-            let options = repeated.as_deref().unwrap_or(options);
+            let options = retry_options.as_deref().unwrap_or(options);
             let sent = send(cluster, call, &region, request(&region), options).await;
             may_be_applied |= sent.may_be_applied;
             let failed = |error| Failed {

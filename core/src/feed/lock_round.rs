@@ -24,10 +24,10 @@ impl FeedLookups {
         call: &mut Call<'_>,
         round: &LockRound,
     ) -> Result<LockFindings> {
-        if let Some(known) = &round.known
-            && self.are_still_open(call, known).await?
+        if let Some(previous) = &round.previous
+            && self.are_still_open(call, previous).await?
         {
-            return Ok(known.clone());
+            return Ok(previous.clone());
         }
 
         // While PD is down, resolved timestamps stand still without a lock, and this fails.
@@ -41,8 +41,8 @@ impl FeedLookups {
         let mut oldest = None;
         let mut holders = BTreeMap::new();
         let mut failure = None;
-        while let Some(found) = results.next().await {
-            let lock = match found {
+        while let Some(result) = results.next().await {
+            let lock = match result {
                 Ok(Some(lock)) => lock,
                 Ok(None) => continue,
                 // The other pieces are still resolved.
@@ -75,10 +75,12 @@ impl FeedLookups {
         })
     }
 
-    /// Checks one lock of each transaction, unless another feed has just done so.
-    async fn are_still_open(&self, call: &Call<'_>, known: &LockFindings) -> Result<bool> {
+    /// Whether all transactions that the `previous` round has found are still open. Resolves one
+    /// lock of each, unless another feed has just done so.
+    async fn are_still_open(&self, call: &Call<'_>, previous: &LockFindings) -> Result<bool> {
         let turn = self.feeds.recheck_turn.enter(1);
-        // The check of another feed may wait for a region that this one does not need.
+        // The wait is bounded: the check of another feed may hang on a region that this feed does
+        // not need.
         let _ = until(
             call.io(),
             Some(call.now() + STALL_MAX),
@@ -88,15 +90,19 @@ impl FeedLookups {
         .await;
 
         let open_transactions = &self.feeds.open_transactions;
-        for lock in &known.holders {
+        for lock in &previous.holders {
             if open_transactions.contains(lock.start_ts, call.now()) {
                 continue;
             }
             let mut scanner = self.scanner(KeyRange::new(lock.key.clone(), Some(lock.key.next())));
-            scanner.started_before = Some(known.at);
+            scanner.started_before = Some(previous.at);
             let mut locks = scanner.next_page().await?.unwrap_or_default();
             locks.retain(|it| it.txn == lock.start_ts);
-            if locks.is_empty() || !scanner.resolve(locks, false).await?.is_empty() {
+            if locks.is_empty() {
+                return Ok(false);
+            }
+            let removed = scanner.resolve(locks, false).await?;
+            if !removed.is_empty() {
                 return Ok(false);
             }
             open_transactions.insert(lock.start_ts, call.now());
@@ -162,8 +168,8 @@ impl FeedLookups {
                 .await
                 .map(drop)
         });
-        let mut records = unordered(records, CONCURRENCY);
-        while let Some(result) = records.next().await {
+        let mut results = unordered(records, CONCURRENCY);
+        while let Some(result) = results.next().await {
             result?;
         }
         Ok(())

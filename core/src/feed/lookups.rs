@@ -108,7 +108,8 @@ impl FeedLookups {
     /// As [`check_keyspace`](Self::check_keyspace), but relies on the requests of another feed if
     /// that feed has just made the check.
     pub(super) async fn recheck_keyspace(&self, call: &mut Call<'_>) -> Result<()> {
-        if self.feeds.keyspace_checks.insert((), call.now()) {
+        let is_due = self.feeds.keyspace_checks.insert((), call.now());
+        if is_due {
             return self.check_keyspace(call).await.map(drop);
         }
         self.handle.cluster.pd.check_access(call).await?;
@@ -174,18 +175,19 @@ impl FeedLookups {
         while let Ok(Some(_)) = loads.try_next().await {}
     }
 
-    /// Finds the regions of a range, and adds their leaders to `found`, until the first error. From
-    /// `stop_at` on, it stops after the next leader.
+    /// Finds the regions of a range, and adds their leaders to `leaders`, until the first error.
+    /// From `stop_at` on, it stops after the next leader.
     pub(super) async fn locate(
         &self,
         call: &Call<'_>,
         range: &KeyRange,
         stop_at: Option<Instant>,
-        found: &mut Vec<RegionLeader>,
+        leaders: &mut Vec<RegionLeader>,
     ) -> Result<()> {
         let cluster = &self.handle.cluster;
         let range = lookup_range(range);
-        // Unlike the lookup of a range, this one is shared by feeds that start together.
+        // The first region is looked up by key: feeds that start together share such a lookup,
+        // unlike that of a range.
         cluster
             .regions
             .locate(&mut call.split(), LookupKey::At(range.start()))
@@ -199,8 +201,8 @@ impl FeedLookups {
         let parts = Vec::from_iter(parts).into_iter();
         let lookups = parts.map(|part| self.leaders_of(call.split(), part));
         let mut results = unordered(lookups, CONCURRENCY);
-        while let Some(leaders) = results.try_next().await? {
-            found.extend(leaders);
+        while let Some(leaders_of_part) = results.try_next().await? {
+            leaders.extend(leaders_of_part);
             if stop_at.is_some_and(|at| call.now() >= at) {
                 break;
             }
@@ -218,17 +220,17 @@ impl FeedLookups {
         permit.wait().await;
         let mut leaders = Vec::new();
         while !rest.is_empty() {
-            let found = match self.check_raw_data(&mut call, rest.start()).await {
+            let result = match self.check_raw_data(&mut call, rest.start()).await {
                 Ok(()) => self.leader_of(&mut call, rest.start()).await,
                 Err(error) => Err(error),
             };
-            let leader = match found {
+            let leader = match result {
                 // Other calls fail at once during a flashback. A feed waits for its end.
                 Err(error @ Error::Region(_)) => {
                     call.back_off(BackoffKind::RegionScheduling, error).await?;
                     continue;
                 }
-                found => found?,
+                result => result?,
             };
             // The leader's store may have joined since the feed began.
             let stores = &self.handle.cluster.stores;
@@ -328,7 +330,7 @@ impl FeedLookups {
     }
 }
 
-/// A request of this kind is never sent to a follower.
+/// The options for a read that only the leader may serve: a write is never sent to a follower.
 fn to_leader() -> SendOptions {
     SendOptions::new(RequestKind::Write)
 }

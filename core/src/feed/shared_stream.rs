@@ -191,6 +191,7 @@ impl SharedStream {
         io: &Io<'_>,
         mut responses: Pin<&mut impl Stream<Item = Result<Response, TransportError>>>,
     ) -> Poll<Result<(), TransportError>> {
+        // The replaced waker is bound to a name, so that it is dropped outside the lock.
         let _replaced = self.state.lock().reader.replace(cx.waker().clone());
         for _ in 0..MESSAGES_PER_POLL {
             let state = self.state.lock();
@@ -203,7 +204,10 @@ impl SharedStream {
             drop(state);
 
             let next = ready!(responses.as_mut().poll_next(cx));
-            match next.ok_or_else(|| self.broken("the store ended the change feed"))?? {
+            let Some(received) = next else {
+                return Poll::Ready(Err(self.broken("the store ended the change feed")));
+            };
+            match received? {
                 Response::ChangeData(message) => self.distribute(message, io.now()),
                 other => {
                     let address = self.to.address().clone();
@@ -216,6 +220,7 @@ impl SharedStream {
         Poll::Pending
     }
 
+    /// Puts each feed's part of a message into its inbox, and wakes these feeds.
     fn distribute(&self, message: ChangeDataEvent, now: Instant) {
         let mut guard = self.state.lock();
         let mut wakers = Vec::new();
@@ -244,7 +249,12 @@ impl SharedStream {
     fn end(&self, error: TransportError) {
         let mut state = self.state.lock();
         state.end.get_or_insert(error);
-        let wakers = Vec::from_iter(state.inboxes.values_mut().filter_map(|it| it.waker.take()));
+        let mut wakers = Vec::new();
+        for inbox in state.inboxes.values_mut() {
+            if let Some(waker) = inbox.waker.take() {
+                wakers.push(waker);
+            }
+        }
         drop(state);
         wakers.into_iter().for_each(Waker::wake);
     }
@@ -331,7 +341,8 @@ impl Subscription<'_> {
         self.stream.state.lock().activity
     }
 
-    /// Returns whether the rows of other feeds delay this one. The stream then takes no more feeds.
+    /// Counts a tick, and returns whether the rows of other feeds delay this one. The stream then
+    /// takes no more feeds.
     pub(super) fn on_tick(&self, present: Timestamp, now: Instant) -> bool {
         let state = &mut *self.stream.state.lock();
         let recent = Timestamp::new(present.physical_ms().saturating_sub(BEHIND_MS), 0);

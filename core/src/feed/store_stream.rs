@@ -72,7 +72,7 @@ impl StoreStream {
         self.queued.insert(start);
     }
 
-    /// The next piece to register, if there is room for its scan.
+    /// Removes and returns the next piece to register, if there is room for its scan.
     pub(super) fn dequeue(&mut self, has_disk: bool) -> Option<Key> {
         let scans_max = if has_disk {
             SCANS_MAX_WITH_DISK
@@ -94,13 +94,14 @@ impl StoreStream {
         is_unique: bool,
         now: Instant,
     ) -> u64 {
-        let (count, first) = if is_unique {
-            (&mut self.unique_count, UNIQUE_IDS)
+        let request_id = if is_unique {
+            self.unique_count += 1;
+            UNIQUE_IDS + self.unique_count % UNIQUE_IDS
         } else {
-            (self.registration_counts.entry(region).or_default(), 0)
+            let count = self.registration_counts.entry(region).or_default();
+            *count += 1;
+            *count % UNIQUE_IDS
         };
-        *count += 1;
-        let request_id = first + *count % UNIQUE_IDS;
         let id = RegistrationId::new(region, request_id);
 
         if self.scanning.is_empty() {

@@ -194,6 +194,7 @@ impl<'a> FeedTask<'a> {
         has_worked |= self.poll_disk(cx);
         has_worked |= self.perform_steps();
         has_worked |= matches!(self.jobs.poll_next_unpin(cx), Poll::Ready(Some(())));
+        // If the backpressure has ended, the streams must be polled again: this call skipped them.
         has_worked |= has_backpressure && self.disk_use() != DiskUse::Backpressure;
 
         if self.shared.state.lock().machine.has_ended() {
@@ -237,7 +238,8 @@ impl<'a> FeedTask<'a> {
             if self.recent_moves.iter().any(|moved| moved.store == store) {
                 continue;
             }
-            if stream.on_tick(present, now) {
+            let is_crowded = stream.on_tick(present, now);
+            if is_crowded {
                 crowded.push(store);
             }
         }
@@ -256,18 +258,17 @@ impl<'a> FeedTask<'a> {
     /// Passes the next message of a stream, or its end, to the machine. Returns whether the stream
     /// had a message, or has ended.
     fn read_message(&mut self, store: u64, cx: &Context<'_>) -> bool {
-        let polled = self
-            .streams
-            .get_mut(&store)
-            .map(|stream| stream.poll_message(cx));
-        let Some(Poll::Ready(message)) = polled else {
+        let Some(stream) = self.streams.get_mut(&store) else {
             return false;
         };
-        if message.is_err() {
+        let Poll::Ready(received) = stream.poll_message(cx) else {
+            return false;
+        };
+        if received.is_err() {
             self.streams.remove(&store);
         }
         let now = self.io.now();
-        self.shared.update(|machine| match message {
+        self.shared.update(|machine| match received {
             Ok(message) => machine.on_message(store, message, now),
             Err(error) => machine.on_stream_ended(store, error, now),
         });
@@ -316,15 +317,15 @@ impl<'a> FeedTask<'a> {
     /// Polls the running disk job, and starts the next job after it. Drops the file while the feed
     /// needs none. Returns whether a job has begun or ended.
     fn poll_disk(&mut self, cx: &mut Context<'_>) -> bool {
-        let has_ended = match self.disk_job.as_mut().map(|job| job.poll_unpin(cx)) {
-            Some(Poll::Pending) => return false,
-            Some(Poll::Ready(file)) => {
-                self.file = file;
-                self.disk_job = None;
-                true
-            }
-            None => false,
-        };
+        let mut has_ended = false;
+        if let Some(running) = &mut self.disk_job {
+            let Poll::Ready(file) = running.poll_unpin(cx) else {
+                return false;
+            };
+            self.file = file;
+            self.disk_job = None;
+            has_ended = true;
+        }
         let Some(job) = self.shared.update(FeedMachine::next_disk_job) else {
             if self.disk_use() == DiskUse::Idle {
                 self.file = None;
@@ -446,9 +447,9 @@ impl<'a> FeedTask<'a> {
         let lookups = self.lookups;
         let mut call = self.call();
         async move {
-            let found = lookups.run_lock_round(&mut call, &round).await;
+            let result = lookups.run_lock_round(&mut call, &round).await;
             let now = call.now();
-            shared.update(|machine| machine.on_locks_resolved(&round, found, now));
+            shared.update(|machine| machine.on_locks_resolved(&round, result, now));
         }
     }
 

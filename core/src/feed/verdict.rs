@@ -138,7 +138,7 @@ impl NotFoundCount {
 }
 
 /// Judges an error event. `Err` ends the feed.
-pub(super) fn on_error_event(
+pub(super) fn judge_error_event(
     error: &cdcpb::Error,
     leader: &RegionLeader,
 ) -> Result<Interruption, Error> {
@@ -191,7 +191,7 @@ pub(super) fn on_error_event(
 }
 
 /// Judges the end of a stream. `Err` ends the feed.
-pub(super) fn on_stream_ended(
+pub(super) fn judge_stream_end(
     error: TransportError,
     store: &Endpoint,
 ) -> Result<Interruption, Error> {

@@ -7,23 +7,18 @@ use crate::base::Instant;
 use crate::routing::{InvalidReason, Liveness, ReplicaFlag};
 
 impl Selector<'_> {
-    /// Whether requests to the leader must be forwarded. If not, the region's proxy is cleared, so
-    /// the next failure starts with the first store again.
+    /// Whether requests to the leader must be forwarded.
     pub(super) fn is_cut_off(&self, leader: usize) -> bool {
         let store = &self.region.peers()[leader].store;
-        let is_cut_off = store.liveness() != Liveness::Reachable
-            && !self.replicas[leader].has(ReplicaFlag::NotLeader);
-        if !is_cut_off {
-            self.region.set_proxy(None);
-        }
-        is_cut_off
+        store.liveness() != Liveness::Reachable
+            && !self.replicas[leader].has(ReplicaFlag::NotLeader)
     }
 
     /// The store that forwarded the last request, or the first that this request has not tried. If
     /// there is none, the leader's store counts as failed and the region is invalidated.
     pub(super) fn proxy_or_give_up(&self, now: Instant) -> Option<usize> {
-        let known = self.region.proxy_index();
-        let mut indexes = known.into_iter().chain(0..self.replicas.len());
+        let last_proxy = self.region.proxy_index();
+        let mut indexes = last_proxy.into_iter().chain(0..self.replicas.len());
         let proxy = indexes.find(|index| self.can_be_proxy(*index));
         if proxy.is_none() {
             self.fail_store(self.region.leader_index(), now);
@@ -42,11 +37,10 @@ impl Selector<'_> {
     /// Whether the failed attempt went directly to the leader, and the next one can be forwarded.
     pub(super) fn can_forward(&self) -> bool {
         let leader = self.region.leader_index();
-        self.options.forwarding
-            && self.options.read_type == ReplicaRead::Leader
-            && self.replicas.len() > 1
-            && self
-                .target
-                .is_some_and(|target| target.index == leader && target.proxy.is_none())
+        let is_enabled = self.options.forwarding && self.options.read_type == ReplicaRead::Leader;
+        let went_to_leader = self
+            .target
+            .is_some_and(|target| target.index == leader && target.proxy.is_none());
+        is_enabled && went_to_leader && self.replicas.len() > 1
     }
 }

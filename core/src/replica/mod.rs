@@ -8,6 +8,7 @@
 //! | `preference` | whether a region has the replicas that a read prefers |
 //! | `score` | the score of a replica for a request |
 //! | `selector` | the attempts of one request: leader, replica and stale reads; fallbacks |
+//! | `target` | the replica and the route that the selector returns for an attempt |
 //! | `forward` | reaching an unreachable leader through another store |
 //!
 //! A new read option needs a field and a check in `read_options`, and a setter in
@@ -21,9 +22,11 @@ mod preference;
 mod read_options;
 mod score;
 mod selector;
+mod target;
 #[cfg(test)]
 mod tests;
 
 pub use read_options::{Isolation, ReplicaRead};
 pub(crate) use read_options::{ReadOptions, ReplicaChoice, SelectorOptions};
-pub(crate) use selector::{AttemptRoute, SelectedReplica, Selector};
+pub(crate) use selector::Selector;
+pub(crate) use target::{AttemptRoute, SelectedReplica};

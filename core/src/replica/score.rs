@@ -79,11 +79,10 @@ impl Candidate {
             1
         };
         let is_idle = |limit| !self.is_leader && self.estimated_wait <= limit && !self.server_busy;
-        !self.has_failed_store
-            && !self.is_lost
-            && self.attempts < attempts_max
-            && criteria.idle_within.is_none_or(is_idle)
-            && !(criteria.prefer_leader && self.is_slow && !self.is_leader)
+        let is_usable = !self.has_failed_store && !self.is_lost && self.attempts < attempts_max;
+        // A request that prefers the leader gains nothing from a slow follower.
+        let is_slow_alternative = criteria.prefer_leader && self.is_slow && !self.is_leader;
+        is_usable && !is_slow_alternative && criteria.idle_within.is_none_or(is_idle)
     }
 
     fn leader_score(&self, criteria: &Criteria) -> u8 {

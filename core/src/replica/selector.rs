@@ -4,7 +4,6 @@
 //! [`SelectedReplica`] and is given the result. For an error it returns a [`RegionVerdict`], whose
 //! effects on the request, the region and the store it has applied. (client-go: `replicaSelector`)
 
-use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,83 +12,15 @@ use tikv_proto::metapb;
 
 use super::read_options::{ReplicaRead, SelectorOptions};
 use super::score::{Candidate, Criteria};
+use super::target::{AttemptRoute, DeferredBackoff, SelectedReplica, Via};
 use crate::backoff::base_ms;
-use crate::base::{BackoffKind, Error, Instant, Random, TransportError};
-use crate::driver::Endpoint;
+use crate::base::{Instant, Random, TransportError};
 use crate::health::{AvoidReason, Signal};
 use crate::routing::{
     CachedRegion, Effect, Flag, Hint, InvalidReason, Liveness, RegionError, RegionVerdict,
     ReplicaFlag, ResolveState, RetryDecision, Route, StoreEntry, has_store_failed, judge,
     rerouted_verdict, transport_verdict,
 };
-
-/// The target of one attempt, and its flags.
-#[derive(Clone, Debug)]
-pub(crate) struct SelectedReplica<'a> {
-    pub(crate) peer: metapb::Peer,
-    pub(crate) store: &'a Arc<StoreEntry>,
-    pub(crate) endpoint: Cow<'a, Arc<Endpoint>>,
-    /// The store that forwards the request, if the peer's store can't be reached.
-    pub(crate) via: Option<Via>,
-    /// Whether the peer is the cached leader.
-    pub(crate) is_leader: bool,
-    /// Whether the request's context marks it as a replica read.
-    pub(crate) replica_read: bool,
-    /// Whether the request's context marks it as a stale read.
-    pub(crate) stale_read: bool,
-    /// The busy threshold in the request's context; zero for none.
-    pub(crate) busy_threshold_ms: u32,
-    /// The backoff before this attempt, if the store was busy at the request's last attempt there.
-    pub(crate) backoff: Option<Box<DeferredBackoff>>,
-}
-
-/// The peers of an attempt, as indexes into those of its region.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct AttemptRoute {
-    pub(crate) index: usize,
-    /// The peer whose store receives the request, and may forward it.
-    pub(crate) contacted: usize,
-    /// The cached leader when the attempt was selected.
-    pub(crate) known_leader: usize,
-    /// Whether the peer serves the request only as the leader.
-    pub(crate) needs_leader: bool,
-    /// Whether the request is a read that could have gone to another replica.
-    pub(crate) has_alternatives: bool,
-}
-
-impl AttemptRoute {
-    /// The direct route to the cached leader, which has this index.
-    pub(crate) fn to_leader(index: usize) -> Self {
-        AttemptRoute {
-            index,
-            contacted: index,
-            known_leader: index,
-            needs_leader: true,
-            has_alternatives: false,
-        }
-    }
-}
-
-/// A store that forwards requests.
-#[derive(Clone, Debug)]
-pub(crate) struct Via {
-    pub(crate) store: Arc<StoreEntry>,
-    pub(crate) endpoint: Arc<Endpoint>,
-}
-
-impl SelectedReplica<'_> {
-    /// The store that receives the request: the forwarding store, or else the replica's.
-    pub(crate) fn contacted(&self) -> &Arc<StoreEntry> {
-        self.via.as_ref().map_or(self.store, |via| &via.store)
-    }
-}
-
-/// A backoff that is due before the next request to a store.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct DeferredBackoff {
-    pub(crate) kind: BackoffKind,
-    pub(crate) cause: Error,
-}
 
 /// Chooses the replica of each attempt of one request. (client-go: `replicaSelector`)
 #[derive(Debug)]
@@ -278,12 +209,7 @@ impl<'a> Selector<'a> {
             return None;
         };
         let via = match choice.proxy {
-            Some(proxy) => {
-                let store = self.region.peers()[proxy].store.clone();
-                let endpoint = store.endpoint()?;
-                self.replicas[proxy].attempts += 1;
-                Some(Via { store, endpoint })
-            }
+            Some(proxy) => Some(self.use_proxy(proxy)?),
             None => None,
         };
 
@@ -304,6 +230,15 @@ impl<'a> Selector<'a> {
             busy_threshold_ms: self.options.busy_threshold_ms,
             backoff,
         })
+    }
+
+    /// Counts an attempt through the store of the peer at `index`, and returns that store. `None`
+    /// if the store has no endpoint.
+    fn use_proxy(&mut self, index: usize) -> Option<Via> {
+        let store = self.region.peers()[index].store.clone();
+        let endpoint = store.endpoint()?;
+        self.replicas[index].attempts += 1;
+        Some(Via { store, endpoint })
     }
 
     /// The unreachable stores that the next attempt might use if they were reachable.
@@ -332,7 +267,7 @@ impl<'a> Selector<'a> {
     }
 
     /// Records the duration of an attempt that has failed.
-    pub(crate) fn spent(&mut self, time: Duration) {
+    pub(crate) fn record_failed_time(&mut self, time: Duration) {
         if let Some(target) = self.target {
             let ms = u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
             for index in [Some(target.index), target.proxy].into_iter().flatten() {
@@ -430,9 +365,9 @@ impl<'a> Selector<'a> {
 
     /// Handles the result of probing the [contacted](SelectedReplica::contacted) store of the
     /// failed attempt.
-    pub(crate) fn on_probed(&self, found: Liveness, now: Instant) {
+    pub(crate) fn on_probed(&self, liveness: Liveness, now: Instant) {
         if let Some(target) = self.target
-            && has_store_failed(found, self.can_forward())
+            && has_store_failed(liveness, self.can_forward())
         {
             self.fail_store(target.contacted(), now);
         }
@@ -446,10 +381,14 @@ impl<'a> Selector<'a> {
             replica_read: true,
             ..Choice::direct(index, false)
         };
-        if self.options.forwarding && self.is_cut_off(leader) {
-            let proxy = Some(self.proxy_or_give_up(now)?);
-            let direct = Choice::direct(leader, self.stays_stale);
-            return Some(Choice { proxy, ..direct });
+        if self.options.forwarding {
+            if self.is_cut_off(leader) {
+                let proxy = Some(self.proxy_or_give_up(now)?);
+                let direct = Choice::direct(leader, self.stays_stale);
+                return Some(Choice { proxy, ..direct });
+            }
+            // After the leader's next failure, the search for a proxy begins at the first store.
+            self.region.set_proxy(None);
         }
 
         if self.is_usable_as_leader(leader) {
@@ -476,8 +415,8 @@ impl<'a> Selector<'a> {
     /// attempt.
     fn mixed_path(&mut self, now: Instant) -> Option<Choice> {
         let leader = self.region.leader_index();
-        if self.options.stale_read
-            && self.attempts == 2
+        let is_first_stale_retry = self.options.stale_read && self.attempts == 2;
+        if is_first_stale_retry
             && self.replicas[leader].attempts == 0
             && self.is_usable_as_leader(leader)
         {
@@ -504,22 +443,28 @@ impl<'a> Selector<'a> {
             None => self.best_or_give_up(&criteria, now)?,
         };
 
+        Some(self.read_from(index))
+    }
+
+    /// The attempt at the replica that [`mixed_path`](Self::mixed_path) has chosen. A stale read
+    /// continues as a replica read once the leader was tried, unless the leader was slow or busy:
+    /// a replica read needs the leader's read index.
+    fn read_from(&self, index: usize) -> Choice {
         let leader = self.region.leader_index();
-        let (replica_read, stale_read) = if !self.options.stale_read {
-            (self.options.is_read && index != leader, false)
-        } else {
-            let leader_state = &self.replicas[leader];
-            let leader_responds = leader_state.attempts > 0
-                && !leader_state.has(ReplicaFlag::DeadlineExceeded)
-                && !leader_state.has(ReplicaFlag::ServerBusy);
-            (leader_responds, !leader_responds)
-        };
-        Some(Choice {
-            index,
-            proxy: None,
-            replica_read,
-            stale_read,
-        })
+        if !self.options.stale_read {
+            return Choice {
+                replica_read: self.options.is_read && index != leader,
+                ..Choice::direct(index, false)
+            };
+        }
+        let leader_state = &self.replicas[leader];
+        let leader_responds = leader_state.attempts > 0
+            && !leader_state.has(ReplicaFlag::DeadlineExceeded)
+            && !leader_state.has(ReplicaFlag::ServerBusy);
+        Choice {
+            replica_read: leader_responds,
+            ..Choice::direct(index, !leader_responds)
+        }
     }
 
     /// The best candidate. `None` ends the attempts, and the region is then invalidated unless an
@@ -540,7 +485,7 @@ impl<'a> Selector<'a> {
     /// The eligible replica with the highest score. If the store of a replica has failed, this may
     /// also schedule a reload of the region.
     fn best(&mut self, criteria: &Criteria, now: Instant) -> Option<usize> {
-        let mut best: SmallVec<[usize; 5]> = SmallVec::new();
+        let mut tied: SmallVec<[usize; 5]> = SmallVec::new();
         let mut best_score = 0;
         for index in 0..self.replicas.len() {
             let candidate = self.candidate(index, now);
@@ -550,18 +495,18 @@ impl<'a> Selector<'a> {
             let Some(score) = candidate.score(criteria) else {
                 continue;
             };
-            if best.is_empty() || score > best_score {
-                best.clear();
+            if tied.is_empty() || score > best_score {
+                tied.clear();
                 best_score = score;
             }
             if score == best_score {
-                best.push(index);
+                tied.push(index);
             }
         }
-        match best.len() {
+        match tied.len() {
             0 => None,
-            1 => Some(best[0]),
-            count => Some(best[self.ties.draw(count)]),
+            1 => Some(tied[0]),
+            count => Some(tied[self.ties.draw(count)]),
         }
     }
 
@@ -601,11 +546,11 @@ impl<'a> Selector<'a> {
     #[inline(always)]
     fn is_usable_as_leader(&self, index: usize) -> bool {
         let replica = &self.replicas[index];
-        self.region.peers()[index].store.liveness() == Liveness::Reachable
-            && !replica.is_exhausted()
-            && !replica.has(ReplicaFlag::DeadlineExceeded)
-            && !replica.has(ReplicaFlag::NotLeader)
-            && !self.has_failed_store(index)
+        let is_ruled_out = replica.is_exhausted()
+            || replica.has(ReplicaFlag::DeadlineExceeded)
+            || replica.has(ReplicaFlag::NotLeader);
+        let is_reachable = self.region.peers()[index].store.liveness() == Liveness::Reachable;
+        is_reachable && !is_ruled_out && !self.has_failed_store(index)
     }
 
     fn busy_threshold(&self) -> Duration {
@@ -720,6 +665,7 @@ impl<'a> Selector<'a> {
         }
     }
 
+    /// Defers a backoff for the store of the current attempt. It replaces that store's earlier one.
     pub(super) fn defer_backoff(&mut self, backoff: DeferredBackoff) {
         let Some(store) = self.target_store().map(|store| store.id()) else {
             return;

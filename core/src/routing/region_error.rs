@@ -127,11 +127,11 @@ impl RegionError {
         if error.region_not_found.is_some() {
             return RegionError::RegionNotFound;
         }
-        if let Some(error) = error.key_not_in_region {
-            // TiKV's message has the keys as they are stored.
-            let key = Key::from(error.key);
-            let region = error.region_id;
-            let range = KeyRange::from_wire(error.start_key, error.end_key);
+        if let Some(mismatch) = error.key_not_in_region {
+            // TiKV's own message is replaced, since it has the keys as they are stored.
+            let key = Key::from(mismatch.key);
+            let region = mismatch.region_id;
+            let range = KeyRange::from_wire(mismatch.start_key, mismatch.end_key);
             let message = format!("key {key} is not in {range:?}, the range of region {region}");
             return RegionError::KeyNotInRegion {
                 message: message.into(),
@@ -544,8 +544,8 @@ pub(crate) fn rerouted_verdict(accepts_any_replica: bool) -> RegionVerdict {
 
 /// Whether a store to which a request failed counts as failed, once it has been probed. With
 /// `can_forward` the next attempt reaches an unreachable store through another one.
-pub(crate) fn has_store_failed(found: Liveness, can_forward: bool) -> bool {
-    match found {
+pub(crate) fn has_store_failed(liveness: Liveness, can_forward: bool) -> bool {
+    match liveness {
         Liveness::Reachable => false,
         Liveness::Unreachable => !can_forward,
         Liveness::Unknown => true,
@@ -580,6 +580,7 @@ fn epoch_not_match(current: &[metapb::Region], cached: RegionVerId) -> RegionVer
     verdict(Relocate, &[effect])
 }
 
+/// Decides what to do about `ServerIsBusy`: wait for the leader, or try another replica first.
 fn busy(estimated_wait: Option<Duration>, is_deadline: bool, route: &Route) -> RegionVerdict {
     if is_deadline && route.has_attempt_timeout {
         return too_slow();

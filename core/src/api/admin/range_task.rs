@@ -8,7 +8,8 @@ use futures_util::future::BoxFuture;
 use super::regions::Regions;
 use crate::base::{KeyRange, Result, boxed};
 use crate::dispatch::{
-    ClientHandle, OnProgress, PartTask, Progress, REGIONS_PER_PART, RangeTimeout, for_each_part,
+    ClientHandle, OnProgress, PartOptions, PartTask, Progress, REGIONS_PER_PART, RangeTimeout,
+    for_each_part,
 };
 
 /// The default of [`RangeTask::concurrency`].
@@ -154,12 +155,16 @@ impl<'t> RangeTask<'t> {
     }
 
     async fn run(self) -> Result<usize> {
+        let options = PartOptions {
+            name: self.name,
+            timeout: self.timeout,
+            concurrency: self.concurrency,
+            regions_per_part: self.regions_per_task,
+        };
         for_each_part(
             &self.handle,
-            (self.name, self.timeout),
+            options,
             self.range,
-            self.concurrency,
-            self.regions_per_task,
             self.task,
             self.on_progress,
         )

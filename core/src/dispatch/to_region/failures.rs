@@ -21,7 +21,7 @@ impl Attempts<'_> {
         target: &SelectedReplica<'_>,
         error: errorpb::Error,
     ) -> Result<Option<Relocate>> {
-        // A search may have ended just before the response came.
+        // Discards the result of a search that has ended just before the response came.
         self.take_better_route();
         let error = RegionError::classify(error);
         self.record_failure(error.may_be_applied());
@@ -59,8 +59,8 @@ impl Attempts<'_> {
         }
     }
 
-    /// Returns the outcome of the request if the attempt was kept open beside a resend, and `None`
-    /// if the request is to be sent again.
+    /// Handles an attempt without a response. Returns the outcome of the request if the attempt was
+    /// kept open beside a resend, and `None` if the request is to be sent again.
     pub(super) async fn on_no_response(
         &mut self,
         call: &mut Call<'_>,
@@ -98,21 +98,22 @@ impl Attempts<'_> {
             self.selector.on_transport_error(&error, call.now())
         };
 
-        let mut error = target.contacted().failure(error);
-        if let Error::Transport(failure) = &mut error {
+        let mut cause = target.contacted().failure(error);
+        if let Error::Transport(failure) = &mut cause {
             failure.region = Some(self.selector.region().id());
         }
-        let is_last = self.options.is_once() && self.may_be_applied;
-        self.last_error = Some(error.clone());
+        let must_not_repeat = self.options.is_once() && self.may_be_applied;
+        self.last_error = Some(cause.clone());
         if let Some(progress) = call.io().progress() {
-            progress.on_failure(&error);
+            progress.on_failure(&cause);
         }
 
         match verdict.then {
-            // The store is still probed, or the next request would go there too.
-            then if is_last && then != RetryDecision::Probe => return Err(error),
+            // A request that must not be repeated fails. But a probe that is due runs first, or the
+            // next request would go to the same store.
+            then if must_not_repeat && then != RetryDecision::Probe => return Err(cause),
             RetryDecision::Close => return Err(Error::Closed),
-            RetryDecision::Fail => return Err(error),
+            RetryDecision::Fail => return Err(cause),
             // Started even without time left: otherwise calls with short timeouts would never
             // detect an unresponsive store.
             RetryDecision::Probe => {
@@ -121,20 +122,20 @@ impl Attempts<'_> {
                 let liveness = match call.wait(Why::StoreProbe, probe).await {
                     Ok(liveness) => liveness,
                     Err(Error::Closed) => return Err(Error::Closed),
-                    Err(_) => return Err(call.deadline_exceeded(Why::Response, Some(error))),
+                    Err(_) => return Err(call.deadline_exceeded(Why::Response, Some(cause))),
                 };
                 self.on_probed(call, target, liveness);
-                if is_last {
-                    return Err(error);
+                if must_not_repeat {
+                    return Err(cause);
                 }
                 // An unreachable store is not tried again, so the next attempt needs no backoff.
                 if liveness != Liveness::Unreachable {
-                    call.back_off(BackoffKind::TikvRpc, error).await?;
+                    call.back_off(BackoffKind::TikvRpc, cause).await?;
                 }
             }
-            RetryDecision::Backoff(kind) => call.back_off(kind, error).await?,
+            RetryDecision::Backoff(kind) => call.back_off(kind, cause).await?,
             RetryDecision::Retry | RetryDecision::Postpone(_) | RetryDecision::Relocate => {
-                call.check(&error)?;
+                call.check(&cause)?;
             }
         }
         Ok(())

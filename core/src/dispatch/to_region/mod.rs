@@ -77,7 +77,8 @@ where
     }
 }
 
-/// The most time that is left for the refusal of a late prewrite to arrive.
+/// The most time that is reserved, before a call's deadline, for a store's refusal of a prewrite to
+/// arrive. See [`Attempts::execution_time`].
 const REFUSAL_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The attempts of one request.
@@ -196,13 +197,14 @@ fn count_in_flight(
         Some(limit) if !command.ignores_limit() => limit,
         _ => return Ok(None),
     };
-    let counted = target.store.count_in_flight(limit).inspect_err(|_| {
+    let counted = target.store.count_in_flight(limit);
+    if counted.is_err() {
         call.note(RoutingMeasure::StoreLimit {
             store: target.store.id(),
             address: target.endpoint.address(),
         });
-    })?;
-    Ok(Some(counted))
+    }
+    counted.map(Some)
 }
 
 /// Rare paths are boxed, so that the future of a successful request stays small.
@@ -272,14 +274,21 @@ impl<'a> Attempts<'a> {
 
     /// Sends attempts until one has a response, the region must be located again, or the call
     /// gives up.
+    ///
+    /// The waits are not in functions of their own, here and in [`attempt`](Self::attempt): each
+    /// nested future adds to the size and the instructions of every request.
     async fn send_with_retries(
         &mut self,
         call: &mut Call<'_>,
         command: &mut Command,
     ) -> Result<SendOutcome<Response>> {
-        let is_limited = self.needs_read_permit(command);
         let reads = &self.cluster.background.reads;
-        let permit = is_limited.then(|| reads.enter(RequestEncoder::new(None, command).len));
+        let permit = if self.needs_read_permit(command) {
+            Some(reads.enter(RequestEncoder::new(None, command).len))
+        } else {
+            None
+        };
+        // A permit has a number only if it is queued behind other reads.
         if let Some(permit) = permit.as_ref().filter(|it| it.number.is_some()) {
             boxed(wait_for_bytes(call, permit, reads.max)).await?;
         }
@@ -295,10 +304,7 @@ impl<'a> Attempts<'a> {
             }
             let mut now = call.now();
             let Some(target) = self.selector.next(now) else {
-                call.note(RoutingMeasure::NoReplica(self.selector.failure()));
-                if self.has_sent() {
-                    call.end_attempt_timeout();
-                }
+                self.on_no_replica(call);
                 if let Some(backoff) = self.selector.longest_deferred() {
                     boxed(self.wait_for_busy_store(call, backoff.kind, backoff.cause)).await?;
                 }
@@ -306,9 +312,10 @@ impl<'a> Attempts<'a> {
             };
 
             if let Some(backoff) = &target.backoff {
-                if boxed(self.wait_for_busy_store(call, backoff.kind, backoff.cause.clone()))
-                    .await?
-                {
+                let has_new_leader =
+                    boxed(self.wait_for_busy_store(call, backoff.kind, backoff.cause.clone()))
+                        .await?;
+                if has_new_leader {
                     continue;
                 }
                 now = call.now();
@@ -329,7 +336,8 @@ impl<'a> Attempts<'a> {
                 Err(error) => AttemptFailure::Transport(error),
             };
 
-            self.selector.spent(call.ended_at().since(self.sent_at));
+            self.selector
+                .record_failed_time(call.ended_at().since(self.sent_at));
             match failure {
                 AttemptFailure::Region(error) => {
                     let handled = boxed(self.on_region_error(call, &target, *error));
@@ -344,6 +352,15 @@ impl<'a> Attempts<'a> {
                     }
                 }
             }
+        }
+    }
+
+    /// Records that the selector has no replica left. If an attempt was sent, later attempts of the
+    /// call no longer have its attempt timeout.
+    fn on_no_replica(&self, call: &mut Call<'_>) {
+        call.note(RoutingMeasure::NoReplica(self.selector.failure()));
+        if self.has_sent() {
+            call.end_attempt_timeout();
         }
     }
 
@@ -391,6 +408,9 @@ impl<'a> Attempts<'a> {
     }
 
     /// Sends one attempt, once resource control, the limits and the commit guard permit it.
+    ///
+    /// The outer error ends the request before this attempt is sent. The inner error is the failure
+    /// of this attempt, which may be retried.
     async fn attempt(
         &mut self,
         call: &mut Call<'_>,
@@ -427,13 +447,13 @@ impl<'a> Attempts<'a> {
         let in_flight = count_in_flight(call, target, command)?;
         self.start_attempt(call, target, now)?;
 
-        let sent = {
+        let result = {
             let time = self.execution_time(call, now, deadline);
             let mut context = self.context(call, target, time);
             let mut rpc = Rpc::new(&target.endpoint, command, deadline);
             if let (Some(units), Some(group)) = (&mut units, &call.options().resource_group) {
-                let (control, used) = units.send(target.store.id(), group);
-                call.record(&used.into());
+                let (control, consumption) = units.send(target.store.id(), group);
+                call.record(&consumption.into());
                 rpc.priority = control.override_priority.try_into().unwrap_or_default();
                 context.attempt.resource_control_context = Some(Box::new(control));
             }
@@ -442,29 +462,36 @@ impl<'a> Attempts<'a> {
             if let Some(progress) = call.io().progress() {
                 progress.on_request(target.store.id(), now);
             }
-            let sent = call.send_or_reroute(rpc.with_context(&context), Some(&*self));
-            let sent = sent.await;
+            let sending = call.send_or_reroute(rpc.with_context(&context), Some(&*self));
+            let received = sending.await;
             if let Some(progress) = call.io().progress() {
                 progress.on_request_ended(target.store.id());
             }
 
-            if let (Some(units), Ok(response)) = (&units, &sent) {
-                let more = units.settle(call.ended_at(), target.store.id(), response);
-                call.record(&more.into());
+            if let (Some(units), Ok(response)) = (&units, &received) {
+                let consumption = units.settle(call.ended_at(), target.store.id(), response);
+                call.record(&consumption.into());
                 if let Some(is_outside) = target.endpoint.is_outside(call.config().zone.as_deref())
                 {
-                    let request = RequestEncoder::new(Some(&context), command).len;
-                    units.report_traffic(is_outside, request + response.encoded_len());
+                    let request_len = RequestEncoder::new(Some(&context), command).len;
+                    units.report_traffic(is_outside, request_len + response.encoded_len());
                 }
             }
-            sent
+            received
         };
 
         drop(in_flight);
+        self.end_attempt(call);
+        Ok(result)
+    }
+
+    /// Records that the attempt is no longer in flight. It counts as failed until its response has
+    /// been accepted.
+    #[inline]
+    fn end_attempt(&mut self, call: &Call<'_>) {
         self.state = LastAttempt::Failed;
         let time = call.ended_at().since(self.sent_at);
         self.selector.record_latency(time);
-        Ok(sent)
     }
 
     /// Records that an attempt is sent now, unless its commit has been forbidden. No step may fail
@@ -568,10 +595,10 @@ impl<'a> Attempts<'a> {
         // The leader may have changed during a backoff since the replica was selected.
         let region = self.selector.region();
         let is_leader = region.peers()[region.leader_index()].peer.id == target.peer.id;
-        let region = region.ver_id();
+        let ver_id = region.ver_id();
         let attempt = AttemptContext {
-            region_id: region.id,
-            region_epoch: Some(region.epoch()),
+            region_id: ver_id.id,
+            region_epoch: Some(ver_id.epoch()),
             peer: Some(target.peer),
             cluster_id: self.cluster.pd.cluster_id(),
             resolved_locks: options.resolved_locks.clone(),

@@ -85,14 +85,13 @@ impl Reroute for Attempts<'_> {
 
     fn keep_open(&self, request: OpenRequest) -> bool {
         plant!(StayAtFormerLeader => false);
-        let stays = self.when_overdue == WhenOverdue::Stays
-            || self.options.is_once()
-            || self.has_limited_retries
-            || self.kept_open == KEPT_OPEN_MAX;
-        if !stays {
+        let is_repeatable = self.when_overdue != WhenOverdue::Stays && !self.options.is_once();
+        let has_resends_left = !self.has_limited_retries && self.kept_open != KEPT_OPEN_MAX;
+        let may_resend = is_repeatable && has_resends_left;
+        if may_resend {
             *self.better_route.lock() = Some(Box::new(BetterRoute::BesideOpen(request)));
         }
-        !stays
+        may_resend
     }
 }
 
@@ -127,8 +126,8 @@ impl Attempts<'_> {
         };
 
         let now = call.now();
-        let left = call.deadline().map_or(Duration::MAX, |it| it.since(now));
-        let limit = CHECK_WAIT_MAX.min(left / 4);
+        let time_left = call.deadline().map_or(Duration::MAX, |it| it.since(now));
+        let limit = CHECK_WAIT_MAX.min(time_left / 4);
         if let Some(expected) = check.expected_time.filter(|time| *time < limit) {
             let end = now + limit.min(expected * CHECK_WAIT_FACTOR + CHECK_WAIT_MARGIN);
             self.state = LastAttempt::AwaitsCheck;
@@ -321,21 +320,22 @@ impl Attempts<'_> {
         loop {
             let now = self.io.now();
             let is_unsent = request.is_connecting();
-            let late_at = self.sent_at + self.usual_time(is_unsent);
-            let is_late = now >= late_at;
-            if !is_late && !self.is_at_suspect {
-                sleep(self.io, late_at.since(now), Why::Response)
+            let expected_by = self.sent_at + self.usual_time(is_unsent);
+            let is_delayed = now >= expected_by;
+            if !is_delayed && !self.is_at_suspect {
+                sleep(self.io, expected_by.since(now), Why::Response)
                     .await
                     .ok()?;
                 continue;
             }
 
             let health = self.store(route.index).health();
-            // A scan may be late at a healthy store.
+            // The delay of a scan alone is no sign of a fault: it may be expensive.
             let is_unusual = is_unsent
                 || self.when_overdue != WhenOverdue::LeavesUnresponsive
                 || health.is_out_of_service();
-            if is_late && is_unusual && route.needs_leader && !is_miss_recorded {
+            let is_miss = is_delayed && is_unusual;
+            if is_miss && route.needs_leader && !is_miss_recorded {
                 is_miss_recorded = true;
                 health.on(Signal::Missed(self.access, self.sent_at), now);
             }
@@ -345,7 +345,7 @@ impl Attempts<'_> {
                 is_outdated: store.meta().address != address
                     || (route.needs_leader && self.has_new_leader(route)),
                 is_out_of_service: health.is_out_of_service(),
-                has_alternative: is_late && self.has_alternative(route),
+                has_alternative: is_delayed && self.has_alternative(route),
             };
             if self.when_overdue.has_better_route(facts) {
                 self.leave_replaced_region();
@@ -357,7 +357,7 @@ impl Attempts<'_> {
                     self.check_address(store, now).await;
                 }
             };
-            let (checked, ()) = join(self.next_check(route, is_late), address_check).await;
+            let (checked, ()) = join(self.next_check(route, is_delayed), address_check).await;
             checked.ok()?;
         }
     }
@@ -383,11 +383,12 @@ impl Attempts<'_> {
     }
 
     /// Starts the checks that could give the attempt a better route, and waits for one of them.
-    async fn next_check(&self, route: AttemptRoute, is_late: bool) -> Result<()> {
+    /// `is_delayed` says whether the attempt has exceeded its [usual time](Self::usual_time).
+    async fn next_check(&self, route: AttemptRoute, is_delayed: bool) -> Result<()> {
         // Other requests do not act on the result, and a test would only add load.
         let needs_test = self.acts_on_read_test(route)
             || (self.when_overdue == WhenOverdue::LeavesUnresponsive && self.has_new_leader(route));
-        let test = if is_late && needs_test {
+        let test = if is_delayed && needs_test {
             self.test_reads(route)
         } else {
             None
@@ -423,9 +424,9 @@ impl Attempts<'_> {
 
     /// Whether the cache has a leader that was unknown when the attempt was selected.
     fn has_new_leader(&self, route: AttemptRoute) -> bool {
-        let known = [route.index, route.known_leader].map(|index| self.store(index).id());
+        let former_stores = [route.index, route.known_leader].map(|index| self.store(index).id());
         let current = self.cluster.regions.current(self.selector.region());
-        current.has_leader() && !known.contains(&current.leader_store().id())
+        current.has_leader() && !former_stores.contains(&current.leader_store().id())
     }
 
     fn has_alternative(&self, route: AttemptRoute) -> bool {

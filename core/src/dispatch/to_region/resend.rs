@@ -34,9 +34,15 @@ enum Winner {
     Resend(Result<SendOutcome<Response>>),
 }
 
+/// The parts of a commit that the first attempt executes, and the guard that records its end.
+struct GuardedParts {
+    guard: Arc<dyn CommitGuard>,
+    parts: Arc<CommitParts>,
+}
+
 /// The record of the first attempt. Dropping it before its end counts it as lost.
 struct FirstAttempt {
-    commits: Option<(Arc<dyn CommitGuard>, Arc<CommitParts>)>,
+    commits: Option<GuardedParts>,
     is_open: AtomicBool,
     /// Whether the first attempt or a resend has failed, and may have been executed.
     is_any_lost: AtomicBool,
@@ -63,11 +69,8 @@ impl Attempts<'_> {
 
         boxed(async move {
             let first_response = async {
-                let received = request.response().await.map_err(AttemptFailure::Transport);
-                let checked = received.and_then(|mut response| {
-                    check_response(self.cluster, target, command, &mut response).map(|()| response)
-                });
-                let response = match checked {
+                let received = request.response().await;
+                let response = match self.check_first(target, command, received) {
                     Ok(response) => Some(response),
                     Err(failure) => {
                         first.on_failure(failure);
@@ -91,14 +94,13 @@ impl Attempts<'_> {
             };
 
             self.may_be_applied |= first.is_open() || first.is_any_lost.load(Ordering::Relaxed);
-            // The commit now waits for a lock, and may time out. That is a definite failure only if
-            // the first store has refused its attempt by then.
-            if let Ok(SendOutcome::Response(Response::Prewrite(response))) = &outcome
-                && !response.errors.is_empty()
-                && first.commits.is_some()
-            {
+            // A commit whose prewrite has met a lock now waits for it, and may time out. That is a
+            // definite failure only if the first store has refused its attempt by then.
+            if first.commits.is_some() && is_prewrite_with_errors(&outcome) {
                 request.finish_in_background(move |received| {
-                    if let Some(error) = received.ok().and_then(|mut it| it.take_region_error()) {
+                    if let Ok(mut response) = received
+                        && let Some(error) = response.take_region_error()
+                    {
                         first.on_failure(AttemptFailure::Region(Box::new(error)));
                     }
                 });
@@ -107,7 +109,20 @@ impl Attempts<'_> {
         })
     }
 
-    /// Waits for the result that decides. `first` is `None` if that attempt has failed.
+    /// [Checks](check_response) the result of the first attempt, and returns its response.
+    fn check_first(
+        &self,
+        target: &SelectedReplica<'_>,
+        command: &Command,
+        received: Result<Response, TransportError>,
+    ) -> Result<Response, AttemptFailure> {
+        let mut response = received.map_err(AttemptFailure::Transport)?;
+        check_response(self.cluster, target, command, &mut response)?;
+        Ok(response)
+    }
+
+    /// Waits for the result that ends the request. `first` yields `None` if that attempt has
+    /// failed.
     async fn race(
         &self,
         first: impl Future<Output = Option<Response>>,
@@ -117,14 +132,14 @@ impl Attempts<'_> {
             Either::Left((Some(response), _)) => Winner::First(response),
             Either::Left((None, resend)) => Winner::Resend(resend.await),
             Either::Right((outcome, first)) => {
-                let decides = match &outcome {
+                let is_final = match &outcome {
                     Ok(SendOutcome::Response(_)) => true,
                     // The caller has to build other requests, and can't wait for the first attempt
                     // meanwhile. A test read has only shown that the new leader serves reads.
                     Ok(SendOutcome::Relocate(_)) => self.access == AccessKind::Read,
                     Err(_) => false,
                 };
-                if !decides && let Some(response) = first.await {
+                if !is_final && let Some(response) = first.await {
                     return Winner::First(response);
                 }
                 Winner::Resend(outcome)
@@ -187,6 +202,14 @@ impl Attempts<'_> {
     }
 }
 
+/// Whether the outcome is the response to a prewrite that has key errors, such as locks.
+fn is_prewrite_with_errors(outcome: &Result<SendOutcome<Response>>) -> bool {
+    match outcome {
+        Ok(SendOutcome::Response(Response::Prewrite(response))) => !response.errors.is_empty(),
+        _ => false,
+    }
+}
+
 /// The keys of a request that does the same in any region that holds them; none for other requests.
 fn keys_of(command: &Command) -> Vec<&Bytes> {
     match command {
@@ -208,9 +231,12 @@ fn keys_of(command: &Command) -> Vec<&Bytes> {
 impl FirstAttempt {
     fn keep_open(options: &SendOptions) -> Self {
         let commits = options.commits.clone();
-        let commits = commits.map(|(guard, parts)| (guard, Arc::new(parts)));
-        if let Some((guard, attempt)) = &commits {
-            guard.on_kept_open(attempt);
+        let commits = commits.map(|(guard, parts)| GuardedParts {
+            guard,
+            parts: Arc::new(parts),
+        });
+        if let Some(GuardedParts { guard, parts }) = &commits {
+            guard.on_kept_open(parts);
         }
         FirstAttempt {
             commits,
@@ -236,12 +262,11 @@ impl FirstAttempt {
         });
     }
 
-    /// Only the first end counts.
+    /// Records the end of the attempt. Later calls do nothing.
     fn end(&self, end: OpenEnd) {
-        if self.is_open.swap(false, Ordering::Relaxed)
-            && let Some((guard, attempt)) = &self.commits
-        {
-            guard.on_open_ended(attempt, end);
+        let was_open = self.is_open.swap(false, Ordering::Relaxed);
+        if was_open && let Some(GuardedParts { guard, parts }) = &self.commits {
+            guard.on_open_ended(parts, end);
         }
     }
 }

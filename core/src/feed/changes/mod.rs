@@ -60,7 +60,7 @@ pub(super) struct HeldChanges {
     /// since each would soon need memory to be freed.
     pub(super) is_memory_tight: bool,
     /// A commit timestamp whose changes alone exceed their limit.
-    too_large: Option<Timestamp>,
+    oversized_commit: Option<Timestamp>,
     checks: CheckInterval,
 }
 
@@ -78,7 +78,7 @@ impl HeldChanges {
             complete: start,
             horizon: Timestamp::MAX,
             is_memory_tight: false,
-            too_large: None,
+            oversized_commit: None,
             checks: CheckInterval::default(),
         }
     }
@@ -217,7 +217,8 @@ impl HeldChanges {
                 self.on_large_commit(lowest);
             }
         }
-        self.is_memory_tight |= self.is_over_limit() || (!can_spill && self.excess() > 0);
+        let has_unspilled_excess = !can_spill && self.excess() > 0;
+        self.is_memory_tight |= self.is_over_limit() || has_unspilled_excess;
         self.after_change();
     }
 
@@ -269,7 +270,7 @@ impl HeldChanges {
         }
         self.exclude_from(commit_ts);
         if bytes_before - self.bytes > self.limits.commit {
-            self.too_large = Some(commit_ts);
+            self.oversized_commit = Some(commit_ts);
         }
     }
 
@@ -287,16 +288,22 @@ impl HeldChanges {
 
     /// Applies the outcome of a disk job. The memory can be over its limit afterwards.
     pub(super) fn on_disk_job(&mut self, job: DiskJob, outcome: DiskOutcome) {
-        let read = self.disk.as_mut().map(|disk| disk.on_done(job, outcome));
+        let Some(disk) = &mut self.disk else {
+            return;
+        };
+        let changes = disk.on_done(job, outcome);
+        // The horizon falls first, so that `hold` skips the changes that follow a lost chunk.
         self.exclude_lost();
-        for (id, values) in read.unwrap_or_default() {
+        for (id, values) in changes {
             self.hold(id, values);
         }
     }
 
     /// Lowers the horizon below the first chunk that the disk has lost, if there is one.
     fn exclude_lost(&mut self) {
-        if let Some(lost) = self.disk.as_mut().and_then(|disk| disk.lost_from.take()) {
+        if let Some(disk) = &mut self.disk
+            && let Some(lost) = disk.lost_from.take()
+        {
             self.exclude_from(lost);
         }
     }
@@ -318,7 +325,9 @@ impl HeldChanges {
 
     /// The error if the changes right after `complete` can't be delivered.
     pub(super) fn too_large(&self) -> Option<Error> {
-        let commit_ts = self.too_large.filter(|ts| ts.previous() == self.complete)?;
+        let commit_ts = self
+            .oversized_commit
+            .filter(|ts| ts.previous() == self.complete)?;
         let limit = self.limits.commit;
         // Earlier changes come first, and may yet be lost by the disk.
         (!self.uses_disk()).then_some(Error::ChangesTooLarge { commit_ts, limit })

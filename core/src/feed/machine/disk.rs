@@ -37,10 +37,12 @@ impl FeedMachine {
         }
     }
 
-    /// The next job, once the last one is done.
+    /// Returns the next job; call it once the last one is done. While the feed needs no file, this
+    /// also makes a failed disk usable again after [`DISK_RETRY_DELAY`].
     pub(in crate::feed) fn next_disk_job(&mut self) -> Option<DiskJob> {
         if !self.held.uses_disk() {
-            if self.disk_retry_at.take_if(|at| *at <= self.now).is_some() {
+            if self.disk_retry_at.is_some_and(|at| at <= self.now) {
+                self.disk_retry_at = None;
                 self.held.disk.as_mut()?.try_again();
             }
             return None;
@@ -75,7 +77,8 @@ impl FeedMachine {
     /// Reports a new problem of the disk and schedules the disk's retry. Then raises the
     /// checkpoint, and begins the next pass if that is due.
     fn after_disk_change(&mut self) {
-        if let Some(problem) = self.held.disk.as_mut().and_then(|disk| disk.problem.take())
+        if let Some(disk) = &mut self.held.disk
+            && let Some(problem) = disk.problem.take()
             && let Some(folder) = &self.scope.spill_folder
         {
             self.disk_retry_at = Some(self.now + DISK_RETRY_DELAY);

@@ -134,7 +134,9 @@ impl FeedMachine {
             self.resume_if_drained();
             return Poll::Ready(Some(Ok(batch)));
         }
-        match (&mut self.phase, self.temporary_error.take()) {
+        // A feed that has ended drops its temporary error.
+        let temporary_error = self.temporary_error.take();
+        match (&mut self.phase, temporary_error) {
             (FeedPhase::Ended(_), _) if self.held.uses_disk() => Poll::Pending,
             (FeedPhase::Ended(error), _) => Poll::Ready(error.take().map(Err)),
             (_, Some(error)) => Poll::Ready(Some(Err(error))),
@@ -349,8 +351,8 @@ impl FeedMachine {
         for piece in self.pieces.overlapping(&range) {
             match piece.state.leader() {
                 // A split or a merge raises the versions of all regions that it changes.
-                Some(known) if known.region.ver >= leader.region.ver => return,
-                Some(known) => replaced.push((piece.range().start().clone(), known.clone())),
+                Some(old) if old.region.ver >= leader.region.ver => return,
+                Some(old) => replaced.push((piece.range().start().clone(), old.clone())),
                 None => {}
             }
         }
@@ -394,6 +396,7 @@ impl FeedMachine {
                 FeedStep::Measure(FeedMeasure::Registration { cause }),
             ]);
 
+            // As `next_serial`, which can't be called while the piece is borrowed.
             self.last_serial += 1;
             piece.state.stage = PieceStage::Registered(Box::new(Registration {
                 serial: self.last_serial,
@@ -443,11 +446,7 @@ impl FeedMachine {
         let mut least_delay = Duration::ZERO;
         if let PieceStage::Registered(registration) = old {
             if registration.is_scan_wasted() {
-                piece.state.failures.wasted_scans += 1;
-                // The timeout of a silent registration has already served as the delay.
-                if interruption.cause != FeedCause::Silence {
-                    least_delay = piece.state.failures.rescan_delay();
-                }
+                least_delay = piece.state.failures.on_wasted_scan(interruption.cause);
             }
             registration.rows.release(&mut self.held);
         }

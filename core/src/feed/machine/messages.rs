@@ -10,7 +10,7 @@ use super::state::{FeedStep, Preparation, ResolvedMark, SafePointJob};
 use crate::base::{Instant, Key, Result, Timestamp, TransportError};
 use crate::feed::rows::{ScanPhase, drop_prewrites};
 use crate::feed::store_stream::RegistrationId;
-use crate::feed::verdict::{FeedCause, Interruption, on_error_event, on_stream_ended};
+use crate::feed::verdict::{FeedCause, Interruption, judge_error_event, judge_stream_end};
 
 impl FeedMachine {
     /// Takes a message of the open stream to a store.
@@ -48,7 +48,7 @@ impl FeedMachine {
     ) {
         self.now = now;
         let stream = self.streams.get(&store);
-        match stream.map(|stream| on_stream_ended(error, &stream.endpoint)) {
+        match stream.map(|stream| judge_stream_end(error, &stream.endpoint)) {
             Some(Ok(interruption)) => self.drop_stream(store, &interruption),
             Some(Err(error)) => self.end(error),
             None => {}
@@ -96,8 +96,8 @@ impl FeedMachine {
             }
             Err(error) => {
                 let delay = RETRY_DELAY;
-                let again = FeedStep::CheckSafePoint(SafePointJob { delay, ..job });
-                self.steps.push_back(again);
+                let retry = FeedStep::CheckSafePoint(SafePointJob { delay, ..job });
+                self.steps.push_back(retry);
                 self.on_error(error);
             }
         }
@@ -139,7 +139,7 @@ impl FeedMachine {
                 if registration.rows.phase != ScanPhase::Scanning {
                     stream.on_scanned(registration.id());
                     registration.reset_silence(self.now);
-                    // A store scans what GC has left, without an error.
+                    // A store reports no error if GC has removed versions that the scan needed.
                     self.steps.push_back(FeedStep::CheckSafePoint(SafePointJob {
                         piece: start.clone(),
                         serial: registration.serial,
@@ -170,6 +170,7 @@ impl FeedMachine {
         }
     }
 
+    /// Applies a resolved timestamp to the registrations that the message names.
     fn on_resolved(&mut self, store: u64, message: ResolvedTs) {
         for region in message.regions {
             let id = RegistrationId::new(region, message.request_id);
@@ -178,7 +179,8 @@ impl FeedMachine {
                 && let Some(registration) = piece.state.registration_mut()
             {
                 registration.reset_silence(self.now);
-                if registration.rows.on_resolved(message.ts.into()) {
+                let has_risen = registration.rows.on_resolved(message.ts.into());
+                if has_risen {
                     registration.unexplained = Default::default();
                 }
                 let highest = registration.rows.resolved;
@@ -210,6 +212,7 @@ impl FeedMachine {
         }
     }
 
+    /// Retries the piece whose registration an error event has ended. `Err` ends the feed.
     fn on_region_error(&mut self, start: &Key, error: &cdcpb::Error) -> Result<()> {
         let Some(state) = self.pieces.get_mut(start).map(|piece| &mut piece.state) else {
             return Ok(());
@@ -218,7 +221,7 @@ impl FeedMachine {
             return Ok(());
         };
 
-        let interruption = on_error_event(error, &leader)?;
+        let interruption = judge_error_event(error, &leader)?;
         let mut preparation = None;
         if interruption.cause == FeedCause::RegionNotFound {
             let not_found = &mut state.failures.not_found;

@@ -77,13 +77,13 @@ impl FeedMachine {
 
     /// The report of the piece that blocks the feed, if a round has checked its locks.
     fn blocked_event(&self, waited: Duration) -> Option<Event> {
-        let found = self.locks.as_ref()?;
+        let findings = self.locks.as_ref()?;
         let piece = self
             .pieces
             .iter()
-            .find(|it| self.stalled_at(it) == Some(found.least))?;
+            .find(|it| self.stalled_at(it) == Some(findings.least))?;
         let region = piece.state.leader()?.region.id;
-        let lock = found.blocking();
+        let lock = findings.blocking();
         Some(Event::FeedBlocked {
             region: lock.map_or(region, |lock| lock.region),
             lock: lock.map(|lock| (lock.key.clone(), lock.start_ts)),
@@ -92,14 +92,15 @@ impl FeedMachine {
     }
 
     fn diagnose(&self) -> Diagnosis {
-        let is_late = |resolved: &Timestamp| self.age_of(*resolved) >= REPORT_INTERVAL / 2;
-        let least = self.pieces.least_resolved().filter(is_late);
-        if least.is_none() && self.held.has_batch() {
+        let is_lagging = |resolved: &Timestamp| self.age_of(*resolved) >= REPORT_INTERVAL / 2;
+        // `None` if all pieces are up to date, so that the stores are not the cause.
+        let lagging_ts = self.pieces.least_resolved().filter(is_lagging);
+        if lagging_ts.is_none() && self.held.has_batch() {
             let advice = "the application takes the batches too slowly; speed it up, or divide \
                           the range among several feeds";
             return Diagnosis::new("consumer", advice);
         }
-        if (least.is_none() && self.held.uses_disk()) || self.held.has_backpressure() {
+        if (lagging_ts.is_none() && self.held.uses_disk()) || self.held.has_backpressure() {
             return Diagnosis::new(
                 "disk",
                 "the disk for the backlog is too slow; use a faster one",
@@ -109,7 +110,7 @@ impl FeedMachine {
         let mut slowest = self
             .pieces
             .iter()
-            .filter(|piece| Some(piece.resolved()) == least);
+            .filter(|piece| Some(piece.resolved()) == lagging_ts);
         if let Some(diagnosis) = slowest.find_map(|piece| self.diagnose_piece(piece)) {
             return diagnosis;
         }
@@ -169,26 +170,28 @@ impl FeedMachine {
     }
 
     fn diagnose_stall(&self, region: u64) -> Diagnosis {
-        match self.locks.as_ref().map(|found| found.blocking()) {
-            Some(Some(lock)) => Diagnosis::new(
+        let Some(findings) = &self.locks else {
+            return Diagnosis::new(
+                "pd",
+                format!(
+                    "the resolved timestamp of region {region} does not rise, and its locks can't be \
+                     checked; check PD, and then the stores"
+                ),
+            );
+        };
+        match findings.blocking() {
+            Some(lock) => Diagnosis::new(
                 "lock",
                 format!(
                     "transaction {} has locked the key {} in region {}; commit it or roll it back",
                     lock.start_ts, lock.key, lock.region
                 ),
             ),
-            Some(None) => Diagnosis::new(
+            None => Diagnosis::new(
                 "lock",
                 format!(
                     "the leader of region {region} tracks a lock that is gone; if this lasts, transfer \
                      the region's leader"
-                ),
-            ),
-            None => Diagnosis::new(
-                "pd",
-                format!(
-                    "the resolved timestamp of region {region} does not rise, and its locks can't be \
-                     checked; check PD, and then the stores"
                 ),
             ),
         }
@@ -199,7 +202,7 @@ fn diagnose_unregistered(piece: &Piece<PieceState>) -> Diagnosis {
     use FeedCause::{Congested, ServerIsBusy, Silence, Stall, StreamEnded};
     let error = piece.state.failures.backoff.last_cause();
     let is_store_failure = error.is_some_and(is_store_unreachable);
-    let error = error.map_or("its leader is not found".to_owned(), Error::to_string);
+    let reason = error.map_or("its leader is not found".to_owned(), Error::to_string);
     let (cause, remedy) = match piece.state.cause {
         StreamEnded | Congested | ServerIsBusy | Silence => {
             ("store", "check the store and its load")
@@ -211,7 +214,7 @@ fn diagnose_unregistered(piece: &Piece<PieceState>) -> Diagnosis {
     let start = piece.range().start();
     Diagnosis::new(
         cause,
-        format!("the region of the key {start} is not available: {error}; {remedy}"),
+        format!("the region of the key {start} is not available: {reason}; {remedy}"),
     )
 }
 

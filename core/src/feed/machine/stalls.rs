@@ -32,19 +32,22 @@ impl FeedMachine {
         };
 
         // The interval applies only to rounds for the same locks.
-        let is_new = self.locks.take_if(|it| it.least < least).is_some();
-        if is_new || self.now >= due_at {
+        let is_new_stall = self.locks.as_ref().is_some_and(|it| it.least < least);
+        if is_new_stall {
+            self.locks = None;
+        }
+        if is_new_stall || self.now >= due_at {
             let pieces = self
                 .pieces
                 .iter()
                 .filter_map(|it| self.stall_of(it))
                 .collect();
-            let known = self.locks.clone().filter(|it| !it.holders.is_empty());
+            let previous = self.locks.clone().filter(|it| !it.holders.is_empty());
             self.lock_round = RoundSchedule::Running;
             self.steps.push_back(FeedStep::ResolveLocks(LockRound {
                 pieces,
                 least,
-                known,
+                previous,
             }));
         }
     }
@@ -53,14 +56,14 @@ impl FeedMachine {
     pub(in crate::feed) fn on_locks_resolved(
         &mut self,
         round: &LockRound,
-        found: Result<LockFindings>,
+        result: Result<LockFindings>,
         now: Instant,
     ) {
         self.now = now;
         self.lock_round = RoundSchedule::DueAt(now + STALL_MAX);
         self.locks = None;
-        let found = match found {
-            Ok(found) => found,
+        let findings = match result {
+            Ok(findings) => findings,
             Err(error) if error.is_temporary() || error == Error::Closed => {
                 return self.on_error(error);
             }
@@ -75,16 +78,14 @@ impl FeedMachine {
         // A store sends the least resolved timestamp of several regions, so the lock of one piece
         // also explains the others.
         for piece in &round.pieces {
-            if found
-                .oldest
-                .as_ref()
-                .is_none_or(|it| it.start_ts > piece.resolved)
-            {
-                self.on_unexplained_stall(piece, found.at);
+            let oldest = findings.oldest.as_ref();
+            let is_explained = oldest.is_some_and(|it| it.start_ts <= piece.resolved);
+            if !is_explained {
+                self.on_unexplained_stall(piece, findings.at);
             }
         }
 
-        let interval = if found.holders.is_empty() {
+        let interval = if findings.holders.is_empty() {
             let failures = round.pieces.iter().map(|piece| piece.failed_remedies).min();
             STALL_MAX * failures.unwrap_or(0).saturating_sub(1)
         } else {
@@ -92,7 +93,7 @@ impl FeedMachine {
             now.since(self.advanced_at) / 4
         };
         self.lock_round = RoundSchedule::DueAt(now + interval.clamp(STALL_MAX, ROUND_INTERVAL_MAX));
-        self.locks = Some(found);
+        self.locks = Some(findings);
         self.after_input();
     }
 
@@ -160,15 +161,15 @@ impl FeedMachine {
             return;
         }
 
-        let key = leader.range.start().next();
-        let can_split = self.scope.may_split && leader.range.contains(&key);
+        let split_key = leader.range.start().next();
+        let can_split = self.scope.may_split && leader.range.contains(&split_key);
         let remedy = state
             .remedies
             .next(resolved, can_split.then_some(leader.region.ver), at);
         let split = Preparation::SplitForLock {
             region: leader.region.id,
             store: leader.store,
-            key,
+            key: split_key,
             resolved,
         };
 

@@ -31,9 +31,9 @@ const RESCAN_DOUBLINGS_MAX: u32 = 6;
 pub(in crate::feed) enum FeedStep {
     /// Finds the leaders of a range, for `on_located`.
     Locate(LocateJob),
-    /// Sends a request on the stream to a store, which is opened if there is none.
+    /// Sends a request on the stream to the store with this id, which is opened if there is none.
     Send(u64, Arc<Endpoint>, ChangeDataRequest),
-    /// Cancels the stream to a store.
+    /// Cancels the stream to the store with this id.
     Close(u64),
     /// Checks that GC has not passed the start of a scan, for `on_checked`.
     CheckSafePoint(SafePointJob),
@@ -59,7 +59,8 @@ pub(in crate::feed) struct LocateJob {
 pub(in crate::feed) enum Preparation {
     /// Checks the health of a store, so that the lookup does not wait for one that hangs.
     ProbeStore(u64),
-    /// Splits a region at `r` and `s`.
+    /// Splits the region with this id at the keys `r` and `s`, between which a store takes all keys
+    /// for raw ones.
     Split(u64),
     /// Splits a region that a missing lock holds at `resolved`.
     SplitForLock {
@@ -107,7 +108,7 @@ pub(in crate::feed) struct LockRound {
     /// The least resolved timestamp of the pieces.
     pub(in crate::feed) least: Timestamp,
     /// The result of the last round. It applies while all its holders are open.
-    pub(in crate::feed) known: Option<LockFindings>,
+    pub(in crate::feed) previous: Option<LockFindings>,
 }
 
 /// The result of a [`LockRound`].
@@ -193,6 +194,17 @@ pub(super) struct PieceFailures {
 }
 
 impl PieceFailures {
+    /// Counts a wasted scan that has ended for `cause`. Returns the least backoff before the next.
+    pub(super) fn on_wasted_scan(&mut self, cause: FeedCause) -> Duration {
+        self.wasted_scans += 1;
+        // The timeout of a silent registration has already served as the delay.
+        if cause == FeedCause::Silence {
+            Duration::ZERO
+        } else {
+            self.rescan_delay()
+        }
+    }
+
     /// The least backoff after a wasted scan. A store that keeps ending registrations is
     /// overloaded.
     pub(super) fn rescan_delay(&self) -> Duration {

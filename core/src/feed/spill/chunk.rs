@@ -23,7 +23,7 @@ pub(super) fn append(chunk: &mut Vec<u8>, id: &ChangeId, values: &RowValues) {
     }
 }
 
-/// Returns `None` if the chunk is malformed.
+/// Decodes the changes of a chunk. Returns `None` if the chunk is malformed.
 pub(super) fn decode(mut chunk: &[u8]) -> Option<Vec<(ChangeId, RowValues)>> {
     let rest = &mut chunk;
     let mut changes = Vec::new();
@@ -31,23 +31,29 @@ pub(super) fn decode(mut chunk: &[u8]) -> Option<Vec<(ChangeId, RowValues)>> {
         let id = ChangeId {
             commit_ts: decode_varint(rest).ok()?.into(),
             start_ts: decode_varint(rest).ok()?.into(),
-            key: take_field(rest)??,
+            // Every change has a key.
+            key: take_field(rest).ok().flatten()?,
         };
-        let value = take_field(rest)?;
-        let old_value = take_field(rest)?;
+        let value = take_field(rest).ok()?;
+        let old_value = take_field(rest).ok()?;
         changes.push((id, RowValues { value, old_value }));
     }
     Some(changes)
 }
 
-/// The inner `None` is a field without a value.
-fn take_field<T: From<Bytes>>(rest: &mut &[u8]) -> Option<Option<T>> {
-    let Some(len) = decode_varint(rest).ok()?.checked_sub(1) else {
-        return Some(None);
+/// The error for a field with an invalid length.
+struct MalformedField;
+
+/// Removes a field from the start of `rest`. Returns `None` if the field is marked as absent.
+fn take_field<T: From<Bytes>>(rest: &mut &[u8]) -> Result<Option<T>, MalformedField> {
+    let header = decode_varint(rest).map_err(|_| MalformedField)?;
+    let Some(len) = header.checked_sub(1) else {
+        return Ok(None);
     };
-    let field = rest.split_off(..usize::try_from(len).ok()?)?;
+    let len = usize::try_from(len).map_err(|_| MalformedField)?;
+    let field = rest.split_off(..len).ok_or(MalformedField)?;
     // A slice would keep the whole chunk in memory.
-    Some(Some(Bytes::copy_from_slice(field).into()))
+    Ok(Some(Bytes::copy_from_slice(field).into()))
 }
 
 pub(super) fn checksum(chunk: &[u8]) -> u64 {

@@ -174,7 +174,8 @@ impl SpillIndex {
         let last = unwritten.map_or(complete, |it| it.min(complete));
         for (&id, chunk) in self.stored.range(..=ChunkId::new(last, u64::MAX)) {
             memory += chunk.memory;
-            if memory > memory_max && (room.is_some() || !reads.is_empty()) {
+            let is_required = room.is_none() && reads.is_empty();
+            if memory > memory_max && !is_required {
                 break;
             }
             reads.push(ChunkTransfer {
@@ -193,15 +194,16 @@ impl SpillIndex {
         job: DiskJob,
         outcome: DiskOutcome,
     ) -> Vec<(ChangeId, RowValues)> {
-        let results = outcome.unwrap_or_else(|error| {
-            // A write may still be executed, so no part of the file can be used again.
-            self.space.lower_limit(0);
-            self.on_failure(&error);
-            job.transfers
-                .iter()
-                .map(|_| Err(error.kind().into()))
-                .collect()
-        });
+        let results = match outcome {
+            Ok(results) => results,
+            Err(error) => {
+                // A write may still be executed, so no part of the file can be used again.
+                self.space.lower_limit(0);
+                self.on_failure(&error);
+                let transfers = job.transfers.iter();
+                transfers.map(|_| Err(error.kind().into())).collect()
+            }
+        };
         let mut changes = Vec::new();
         for (transfer, result) in job.transfers.into_iter().zip(results) {
             match transfer.data {
@@ -244,19 +246,22 @@ impl SpillIndex {
         let Some(stored) = self.remove_stored(id) else {
             return Vec::new();
         };
-        let changes = result.and_then(|data| {
+        let decoded = result.and_then(|data| {
             let damaged = || io::Error::other("it has returned damaged data");
             if chunk::checksum(&data) != stored.checksum {
                 return Err(damaged());
             }
             chunk::decode(&data).ok_or_else(damaged)
         });
-        changes.unwrap_or_else(|error| {
-            self.space.lower_limit(0);
-            self.on_failure(&error);
-            self.lose_from(id.first_ts);
-            Vec::new()
-        })
+        match decoded {
+            Ok(changes) => changes,
+            Err(error) => {
+                self.space.lower_limit(0);
+                self.on_failure(&error);
+                self.lose_from(id.first_ts);
+                Vec::new()
+            }
+        }
     }
 
     /// Drops the newest chunk, so that a pass delivers as much as the file holds.

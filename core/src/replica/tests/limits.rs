@@ -14,7 +14,7 @@ fn another_replica_is_tried_after_the_time_limit_of_the_leader() {
     let mut selector = Selector::new(&world.region, write, &RANDOM);
     for _ in 0..2 {
         assert_eq!(selector.next(world.now).unwrap().store.id(), 1);
-        selector.spent(Duration::from_secs(25));
+        selector.record_failed_time(Duration::from_secs(25));
     }
     assert_ne!(selector.next(world.now).unwrap().store.id(), 1);
 }

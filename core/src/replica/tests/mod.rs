@@ -12,6 +12,7 @@ use std::time::Duration;
 use tikv_proto::{errorpb, metapb};
 
 use super::selector::*;
+use super::target::*;
 use super::*;
 use crate::base::{BackoffKind, Error, Instant, Random, TransportError};
 use crate::routing::{Label, Liveness, ResolveState, StoreTable, *};

@@ -47,14 +47,16 @@ pub(crate) enum BuildError {
 
 impl RegionData {
     /// The unresolved stores of this region. Resolve them before [`CachedRegion::build`], which
-    /// leaves out their peers.
+    /// leaves out their peers. Adds unknown stores to `stores`.
     pub(crate) fn unresolved_stores(&self, stores: &StoreTable) -> Vec<u64> {
-        self.meta
-            .peers
-            .iter()
-            .map(|peer| peer.store_id)
-            .filter(|id| stores.get_or_add(*id).resolve_state() == ResolveState::Unresolved)
-            .collect()
+        let mut unresolved = Vec::new();
+        for peer in &self.meta.peers {
+            let store = stores.get_or_add(peer.store_id);
+            if store.resolve_state() == ResolveState::Unresolved {
+                unresolved.push(peer.store_id);
+            }
+        }
+        unresolved
     }
 
     /// The peers that a cached region would have: those on TiKV, then the others.
@@ -74,7 +76,7 @@ impl CachedRegion {
     ///
     /// # Errors
     ///
-    /// No peer is usable, or the stores of all candidates are unresolved.
+    /// The region has no peers, no peer is usable, or the stores of all candidates are unresolved.
     pub(crate) fn build(
         data: RegionData,
         stores: &StoreTable,
@@ -118,7 +120,7 @@ impl CachedRegion {
             flags: AtomicU8::new(flags),
             reason: AtomicU8::new(REASON_NONE),
             ttl,
-            end: ShortKey::new(range.end()),
+            short_end: ShortKey::new(range.end()),
             ver_id,
             range,
             peers: usable.tikv.into(),

@@ -74,7 +74,7 @@ pub(crate) struct CachedRegion {
     leader: AtomicU32,
     flags: AtomicU8,
     reason: AtomicU8,
-    end: ShortKey,
+    short_end: ShortKey,
     ttl: RegionTtl,
     ver_id: RegionVerId,
     range: KeyRange,
@@ -197,7 +197,7 @@ impl CachedRegion {
     }
 
     pub(super) fn ends_after(&self, key: &[u8]) -> bool {
-        match self.end.is_after(key) {
+        match self.short_end.is_after(key) {
             Some(after) => after,
             None => self.end().is_none_or(|end| key < &**end),
         }
@@ -287,7 +287,7 @@ impl CachedRegion {
         if expires == INVALID || now.as_nanos() > expires {
             return false;
         }
-        // Within the jitter the TTL is not renewed, so readers seldom write.
+        // The TTL is renewed only once less than its minimum remains, so readers seldom write.
         let inside_jitter = expires - now.as_nanos() > self.ttl.base_nanos();
         if !inside_jitter && !self.has_flag(Flag::ExpireAfterTtl) {
             self.renew(expires, now);
@@ -305,11 +305,11 @@ impl CachedRegion {
 
     /// Marks the region as unusable. The first reason is kept. (client-go: `Region.invalidate`)
     pub(crate) fn invalidate(&self, reason: InvalidReason, now: Instant) {
-        let first = self
+        let is_first = self
             .reason
             .compare_exchange(REASON_NONE, reason as u8, AcqRel, Relaxed)
             .is_ok();
-        if first {
+        if is_first {
             self.invalidated_at.store(now.as_nanos(), Release);
         }
         self.expires.store(INVALID, Release);
@@ -394,6 +394,8 @@ impl CachedRegion {
             self.update_buckets(buckets);
         }
 
+        // The flags become those of the reload, except `Leaderless`: a leader that is cached stays
+        // known even if PD has none.
         let leaderless = self.flags.load(Acquire) & Flag::Leaderless as u8;
         let newer_flags = newer.flags.load(Acquire) & !(Flag::Leaderless as u8);
         self.flags.store(newer_flags | leaderless, Release);

@@ -201,7 +201,7 @@ impl StoreEntry {
     /// only the first counts, and returns `true`. That failure also marks the store as slow, and
     /// for a check with PD. (client-go: `invalidateReplicaStore`)
     pub(crate) fn fail(&self, seen: u32, now: Instant) -> bool {
-        let first = self
+        let is_first = self
             .fail_epoch
             .compare_exchange(
                 seen,
@@ -210,11 +210,11 @@ impl StoreEntry {
                 Ordering::Relaxed,
             )
             .is_ok();
-        if first {
+        if is_first {
             self.health.on(Signal::Marked(AvoidReason::Failed), now);
             self.mark_need_check();
         }
-        first
+        is_first
     }
 
     #[inline]
@@ -290,11 +290,11 @@ impl StoreEntry {
     /// Marks the store for a check with PD; `false` if it is marked already, unresolved or removed.
     pub(crate) fn mark_need_check(&self) -> bool {
         let mut record = self.record.write();
-        let resolved = record.state == ResolveState::Resolved;
-        if resolved {
+        let was_resolved = record.state == ResolveState::Resolved;
+        if was_resolved {
             record.state = ResolveState::NeedCheck;
         }
-        resolved
+        was_resolved
     }
 
     /// The liveness and the slowness of the store.
@@ -343,10 +343,10 @@ impl StoreEntry {
         }
     }
 
-    /// Applies PD's response; `None` if the store is removed, or PD does not know it.
-    fn resolve(&self, found: Option<StoreMeta>) {
+    /// Applies PD's response. `meta` is `None` if the store is removed, or PD does not know it.
+    fn resolve(&self, meta: Option<StoreMeta>) {
         let mut record = self.record.write();
-        let Some(meta) = found else {
+        let Some(meta) = meta else {
             return self.mark_tombstone(&mut record);
         };
         if meta.address.is_empty() {
@@ -517,11 +517,12 @@ impl StoreTable {
         entry.resolve(meta);
     }
 
+    /// Recomputes the features that any store may lack. The caller holds the lock of `updates`.
     fn recompute_missing(&self, updates: &StoreListState) {
         let unlisted = (!updates.is_listed).then(Missing::in_unknown_version);
         let stores = self.stores.read();
-        let known = stores.values().map(|store| store.missing());
-        self.missing.store(known.chain(unlisted).collect());
+        let of_stores = stores.values().map(|store| store.missing());
+        self.missing.store(of_stores.chain(unlisted).collect());
     }
 
     /// Assumes, until the next list, that a store of any version may have joined.
@@ -567,8 +568,8 @@ impl StoreTable {
     pub(crate) fn update(&self, listed: &[metapb::Store]) -> Vec<u64> {
         let mut updates = self.updates.lock();
         for store in listed {
-            let known = self.get(store.id);
-            if known.is_none() && store.state() == metapb::StoreState::Tombstone {
+            let is_new = self.get(store.id).is_none();
+            if is_new && store.state() == metapb::StoreState::Tombstone {
                 continue;
             }
             self.apply(store.id, Some(store));
@@ -578,13 +579,13 @@ impl StoreTable {
         self.recompute_missing(&updates);
         drop(updates);
 
-        let listed: BTreeSet<u64> = listed.iter().map(|store| store.id).collect();
+        let listed_ids: BTreeSet<u64> = listed.iter().map(|store| store.id).collect();
         self.stores
             .read()
             .values()
             .filter(|store| store.resolve_state() != ResolveState::Tombstone)
             .map(|store| store.id)
-            .filter(|id| !listed.contains(id))
+            .filter(|id| !listed_ids.contains(id))
             .collect()
     }
 

@@ -256,7 +256,7 @@ impl<T: Keyed> Node<T> {
         // Only the keys whose head and tail equal the probe's have to be read.
         let mut indexes = self
             .tails
-            .equal(equal, probe.word(self.heads.prefix_len() + WORD));
+            .equal(equal, probe.word_at(self.heads.prefix_len() + WORD));
         while !indexes.is_empty() {
             let middle = indexes.start + indexes.len() / 2;
             let comes_before = self
@@ -315,7 +315,7 @@ impl<T: Keyed> Node<T> {
         let mut right = Node::leaf(items[middle..].iter_mut().filter_map(Option::take));
         self.rebuild();
         match index.checked_sub(middle) {
-            Some(index) => right.insert_item(index, item),
+            Some(right_index) => right.insert_item(right_index, item),
             None => self.insert_item(index, item),
         };
         Put::Split(right)
@@ -327,6 +327,7 @@ impl<T: Keyed> Node<T> {
             return Put::Done;
         };
         let index = rank.saturating_sub(1);
+        // An item before all keys goes into the first child, and becomes its lower bound.
         if rank == 0 {
             keys[0] = item.key().clone();
         }
@@ -364,7 +365,7 @@ impl<T: Keyed> Node<T> {
         });
         self.rebuild();
         match index.checked_sub(middle) {
-            Some(index) => right.insert_child(index, child),
+            Some(right_index) => right.insert_child(right_index, child),
             None => self.insert_child(index, child),
         };
         Put::Split(right)
@@ -412,7 +413,7 @@ impl<T: Keyed> Node<T> {
             };
             let smaller_len = first.len().min(second.len());
             let merged_len = first.len() + second.len();
-            if smaller_len >= MERGED_BELOW || merged_len > MERGED_LEN_MAX {
+            if smaller_len >= MERGE_BELOW_LEN || merged_len > MERGED_LEN_MAX {
                 continue;
             }
             let right = self.remove_child(left + 1);
@@ -495,12 +496,12 @@ impl<'k> Probe<'k> {
     fn new(key: &'k [u8]) -> Self {
         Probe {
             key,
-            words: std::array::from_fn(|index| word(key, index * WORD)),
+            words: std::array::from_fn(|index| read_word(key, index * WORD)),
         }
     }
 
     /// The eight bytes from `at` on.
-    fn word(&self, at: usize) -> u64 {
+    fn word_at(&self, at: usize) -> u64 {
         let index = at / WORD;
         let shift = at % WORD * 8;
         let pair = u128::from(self.words[index]) << 64 | u128::from(self.words[index + 1]);
@@ -596,7 +597,7 @@ impl Heads {
             Ordering::Greater => return HeadSearch::Rank(self.len()),
             Ordering::Equal => {}
         }
-        let word = probe.word(self.prefix_len());
+        let word = probe.word_at(self.prefix_len());
         let rank = self.count_until(word);
         let before = &self.words.0[..rank];
         match before.last() {
@@ -631,7 +632,8 @@ impl Heads {
         let mut index = firsts.fold(0, |index, first| {
             index + WORDS_PER_LINE * usize::from(words[first] <= word)
         });
-        // A branchless binary search among the eight words of that line.
+        // A branchless binary search among the eight words of that line. Three steps find a word,
+        // and the fourth counts it. `% FANOUT` changes no index, but removes the bounds check.
         for half in [4, 2, 1, 1] {
             index += half * usize::from(words[(index + half - 1) % FANOUT] <= word);
         }
@@ -660,8 +662,8 @@ impl Heads {
     }
 
     fn set(&mut self, index: usize, probe: &Probe<'_>, tails: &mut Tails) {
-        self.words.0[index] = probe.word(self.prefix_len());
-        tails.0[index] = probe.word(self.prefix_len() + WORD);
+        self.words.0[index] = probe.word_at(self.prefix_len());
+        tails.0[index] = probe.word_at(self.prefix_len() + WORD);
     }
 }
 
@@ -676,28 +678,29 @@ impl Tails {
 }
 
 /// The eight bytes from `at` on, big-endian, padded with zeros.
-fn word(key: &[u8], at: usize) -> u64 {
+fn read_word(key: &[u8], at: usize) -> u64 {
     if let Some(bytes) = key.get(at..).and_then(<[u8]>::first_chunk) {
         return u64::from_be_bytes(*bytes);
     }
-    let left = key.len().saturating_sub(at);
-    if left == 0 {
+    let available = key.len().saturating_sub(at);
+    if available == 0 {
         return 0;
     }
     match key.last_chunk() {
-        Some(bytes) => u64::from_be_bytes(*bytes) << (8 * (WORD - left)),
+        // Shifts out those of the key's last eight bytes that come before `at`.
+        Some(bytes) => u64::from_be_bytes(*bytes) << (8 * (WORD - available)),
         None => {
             let short = key[at..]
                 .iter()
                 .fold(0, |word, byte| word << 8 | u64::from(*byte));
-            short << (8 * (WORD - left))
+            short << (8 * (WORD - available))
         }
     }
 }
 
 const FANOUT: usize = 32;
 /// A node with fewer entries is merged with a neighbour.
-const MERGED_BELOW: usize = FANOUT / 4;
+const MERGE_BELOW_LEN: usize = FANOUT / 4;
 /// The most entries of a merged node, so that the next insertion does not split it again.
 const MERGED_LEN_MAX: usize = FANOUT * 3 / 4;
 const WORD: usize = size_of::<u64>();

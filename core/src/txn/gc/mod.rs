@@ -29,7 +29,8 @@ use crate::backoff::budget;
 use crate::base::{Error, Instant, Key, KeyMode, KeyRange, Keyspace, Result, Timestamp, boxed};
 use crate::call::{Call, counted};
 use crate::dispatch::{
-    ClientHandle, OnProgress, PartTask, Progress, REGIONS_PER_PART, RangeTimeout, for_each_part,
+    ClientHandle, OnProgress, PartOptions, PartTask, Progress, REGIONS_PER_PART, RangeTimeout,
+    for_each_part,
 };
 use crate::pd::{Advanced, GcAdvance, GcState};
 use crate::plant;
@@ -207,16 +208,13 @@ impl Collector {
                 })
             });
             let range = range.clone();
-            regions += for_each_part(
-                &self.handle,
-                ("resolve-locks-runner", RangeTimeout::EachStep),
-                range,
+            let options = PartOptions {
+                name: "resolve-locks-runner",
+                timeout: RangeTimeout::EachStep,
                 concurrency,
-                REGIONS_PER_PART,
-                task,
-                report,
-            )
-            .await?;
+                regions_per_part: REGIONS_PER_PART,
+            };
+            regions += for_each_part(&self.handle, options, range, task, report).await?;
         }
         Ok(regions)
     }
