@@ -50,9 +50,14 @@ impl RemainingLocks {
         removals: Arc<Removals>,
         late_rollback_permit: Option<QueuePermit>,
     ) {
-        let (label, pending) = match self.outcome {
-            TxnOutcome::Committed(_) => ("commit_secondaries", None),
-            TxnOutcome::RolledBack => ("roll_back", Some(removals.begin())),
+        let label = match self.outcome {
+            TxnOutcome::Committed(_) => "commit_secondaries",
+            TxnOutcome::RolledBack => "roll_back",
+        };
+        // Only a rollback is registered, so that calls such as `rollback_checked` can wait for it.
+        let pending = match self.outcome {
+            TxnOutcome::Committed(_) => None,
+            TxnOutcome::RolledBack => Some(removals.begin()),
         };
         let running = self.cluster.background.enter();
         let locks = Arc::new(self);
@@ -66,8 +71,8 @@ impl RemainingLocks {
                 None => {
                     let call = Call::new(&io, &call_options, budget::COMMIT_SECONDARIES_MS);
                     let work = std::pin::pin!(locks.run(call.in_background()));
-                    let committed = unattended::limit(&io, cluster, work).await;
-                    committed.and_then(|committed| committed)
+                    let limited = unattended::limit(&io, cluster, work).await;
+                    limited.and_then(|commit_result| commit_result)
                 }
             };
             let is_committed = locks.outcome != TxnOutcome::RolledBack;
@@ -84,12 +89,10 @@ impl RemainingLocks {
             return locks.end(&call, cluster, self.outcome).await;
         }
 
-        let mut policy = FanOutPolicy::of_writes(&call.config().txn);
-        policy.continue_on_error = true;
+        let policy = self.policy(&call);
         let all = || (0..self.keys.len()).collect();
         match self.outcome {
             TxnOutcome::Committed(commit_ts) => {
-                policy.metrics = FanOutMetrics::WaitOnly;
                 let work = KeyWork {
                     items: &self.keys,
                     key: key_of,
@@ -106,19 +109,12 @@ impl RemainingLocks {
                 fan_out(cluster, &mut call, &work, all(), policy).await?;
             }
             TxnOutcome::RolledBack => {
-                // The transaction can no longer commit, so the order is only a second safeguard,
-                // and the other keys do not wait long. The primary is absent if never sent.
-                policy.first = self.keys.binary_search(&self.primary).ok();
                 let work = KeyWork {
                     items: &self.keys,
                     key: key_of,
                     weight: |key| key.len(),
                     options: SendOptions::new(RequestKind::Write),
-                    request: |keys: Vec<&Key>| kvrpcpb::BatchRollbackRequest {
-                        start_version: self.start_ts.as_u64(),
-                        keys: to_bytes(keys),
-                        ..Default::default()
-                    },
+                    request: |keys: Vec<&Key>| rollback_request(to_bytes(keys), self.start_ts),
                     on_response: |_, response: BatchRollbackResponse| {
                         check_key_error(response.error)
                     },
@@ -128,9 +124,10 @@ impl RemainingLocks {
                 // A failed prewrite does not wait for the other batches, so this rollback may have
                 // overtaken them.
                 if self.may_share_start_ts && self.keys != std::slice::from_ref(&self.primary) {
-                    let completed =
+                    let completion =
                         complete_rollback(cluster, call.split(), self.start_ts, self.keys.clone());
-                    if boxed(completed).await {
+                    let must_repeat = boxed(completion).await;
+                    if must_repeat {
                         fan_out(cluster, &mut call, &work, all(), policy).await?;
                     }
                 }
@@ -138,11 +135,32 @@ impl RemainingLocks {
         }
         Ok(())
     }
+
+    fn policy(&self, call: &Call<'_>) -> FanOutPolicy {
+        let mut policy = FanOutPolicy::of_writes(&call.config().txn);
+        policy.continue_on_error = true;
+        match self.outcome {
+            TxnOutcome::Committed(_) => policy.metrics = FanOutMetrics::WaitOnly,
+            // The transaction can no longer commit, so rolling back the primary first is only a
+            // second safeguard, and the other keys do not wait long for it. The primary is not
+            // among the keys if its prewrite was never sent.
+            TxnOutcome::RolledBack => policy.first = self.keys.binary_search(&self.primary).ok(),
+        }
+        policy
+    }
 }
 
 impl Unlock for RemainingLocks {
     fn unlock<'a>(&'a self, call: Call<'a>) -> BoxFuture<'a, Result<()>> {
         boxed(self.run(call))
+    }
+}
+
+fn rollback_request(keys: Vec<Bytes>, start_ts: Timestamp) -> kvrpcpb::BatchRollbackRequest {
+    kvrpcpb::BatchRollbackRequest {
+        start_version: start_ts.as_u64(),
+        keys,
+        ..Default::default()
     }
 }
 

@@ -116,12 +116,13 @@ pub(super) fn find_busy_key_lock<'a>(
     last: Option<&TxnLock>,
     usual_ttl: Duration,
 ) -> Option<&'a TxnLock> {
-    let gone = last.filter(|last| locks.iter().all(|lock| lock.txn != last.txn));
+    // The last lock, if its holder no longer has any of the locks.
+    let released = last.filter(|last| locks.iter().all(|lock| lock.txn != last.txn));
     let mut pessimistic = locks
         .iter()
         .filter(|lock| lock.kind == LockKind::Pessimistic);
     pessimistic.find(|lock| {
-        gone.is_some_and(|gone| gone.key == lock.key)
+        released.is_some_and(|previous| previous.key == lock.key)
             || lock.ttl_ms < millis(usual_ttl.min(DEFAULT_TTL))
     })
 }
@@ -159,9 +160,12 @@ impl LockWaits {
         is_allowed
     }
 
-    /// Decides whether a batch that `lock` blocks looks for the commit's waiters now. If so, the
-    /// other batches do not, and the result is the interval of these checks, which is also the
-    /// maximum age of a cached list of waiters: the commit may have seen an older list already.
+    /// Decides whether a batch that `lock` blocks looks for the commit's waiters now. If so, this
+    /// records the check, so that the other batches skip it, and returns the interval between
+    /// checks.
+    ///
+    /// The interval is also the maximum age of a cached list of waiters, since the previous check
+    /// may have seen an older list already.
     pub(super) fn begin_check_for_waiters(
         &mut self,
         commit: WaitingCommit,

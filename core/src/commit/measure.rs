@@ -32,7 +32,7 @@ pub(super) fn ended(
     call: &Call<'_>,
     mutations: Option<&Mutations>,
     tried: Option<CommitMode>,
-    ended: &Result<Committed>,
+    result: &Result<Committed>,
 ) {
     if !call.is_measured() {
         return;
@@ -46,7 +46,7 @@ pub(super) fn ended(
     }
     let (count, time) = call.io().task_backoffs();
     call.note(TxnMeasure::CommitBackoff { count, time });
-    if let Err(error) = ended {
+    if let Err(error) = result {
         call.note(TxnMeasure::CommitFailed(
             tried.unwrap_or(CommitMode::TwoPhase),
         ));
@@ -57,11 +57,11 @@ pub(super) fn ended(
 }
 
 /// The number of regions that hold the keys of a commit, according to the cache.
-pub(super) fn regions(regions: &RegionLoader, mutations: &Mutations) -> usize {
+pub(super) fn regions(loader: &RegionLoader, mutations: &Mutations) -> usize {
     let mut rest = mutations.items();
     let mut count = 0;
     while let [first, others @ ..] = rest {
-        let region = regions.cached(&Key::from(first.key.clone()));
+        let region = loader.cached(&Key::from(first.key.clone()));
         let in_region = region.map_or(0, |region| {
             others.partition_point(|it| region.contains(&it.key))
         });

@@ -38,6 +38,16 @@ pub(super) struct Exclusions {
     pub(super) has_early_token: bool,
 }
 
+impl Exclusions {
+    /// Whether at least one of the facts applies.
+    fn any(self) -> bool {
+        self.is_pipelined
+            || self.has_refuted_assertion
+            || self.validates_reads
+            || self.has_early_token
+    }
+}
+
 impl AllowedModes {
     /// Only the commit of the primary can commit the transaction.
     pub(crate) const NONE: Self = AllowedModes {
@@ -56,12 +66,7 @@ impl AllowedModes {
         // accepts shared locks in two-phase commits only.
         let is_excluded =
             |item: &Mutation| matches!(item.op(), Op::CheckNotExists | Op::SharedLock);
-        if exclusions.is_pipelined
-            || exclusions.has_refuted_assertion
-            || exclusions.validates_reads
-            || exclusions.has_early_token
-            || mutations.items().iter().any(is_excluded)
-        {
+        if exclusions.any() || mutations.items().iter().any(is_excluded) {
             return AllowedModes::NONE;
         }
 

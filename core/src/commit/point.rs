@@ -166,6 +166,7 @@ impl CommitGuard for CommitPoint {
         now: Instant,
     ) -> Option<BoxFuture<'a, Result<()>>> {
         let check = self.check.as_ref()?;
+        // A prewrite that may commit is checked again if it is a resend or its transaction is old.
         let is_due =
             *parts.indexes != [PRIMARY] && (self.may_be_applied(parts) || check.is_old(now));
         is_due.then(|| check.before_prewrite(call))
@@ -194,7 +195,7 @@ impl CommitGuard for CommitPoint {
 
     fn on_kept_open(&self, attempt: &Arc<CommitParts>) {
         self.state.lock().open.push(attempt.clone());
-        // From now on, `parts` has only the other attempts.
+        // `open` accounts for this attempt now, so `PointState::parts` must not count it as sent.
         self.on_failure(attempt, false);
     }
 
@@ -226,9 +227,10 @@ impl PointState {
         (0..self.parts.len()).any(|part| self.part_state(part) == PartState::Missing)
     }
 
-    fn change(&mut self, parts: &CommitParts, change: impl Fn(PartState) -> PartState) {
+    /// Replaces the state of each of these parts with its `next_state`.
+    fn change(&mut self, parts: &CommitParts, next_state: impl Fn(PartState) -> PartState) {
         for part in &parts.indexes {
-            self.parts[*part] = change(self.parts[*part]);
+            self.parts[*part] = next_state(self.parts[*part]);
         }
     }
 }

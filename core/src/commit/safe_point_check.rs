@@ -52,16 +52,16 @@ impl SafePointCheck {
             self.safe_point.refresh_if_due(call.io(), &self.cluster);
         }
         let start_ts = self.start_ts;
-        let below = self.start_ts.previous();
-        let checked = self
+        let below_start = self.start_ts.previous();
+        let check = self
             .safe_point
-            .check(call, &self.cluster, below, CheckFor::Commit);
-        match checked.await {
+            .check(call, &self.cluster, below_start, CheckFor::Commit);
+        match check.await {
             Err(Error::SnapshotTooOld { safe_point, .. }) => Err(Error::SnapshotTooOld {
                 start_ts,
                 safe_point,
             }),
-            checked => checked.map(drop),
+            result => result.map(drop),
         }
     }
 

@@ -29,18 +29,18 @@ struct RegistryEntry {
 }
 
 impl GroupRegistry {
-    /// Counts a call on the key `written` until the result is dropped.
+    /// Counts a call that writes `key` until the result is dropped.
     pub(crate) fn register(
         &self,
-        key: GroupQueueKey,
-        written: &Key,
+        queue_key: GroupQueueKey,
+        key: &Key,
         limits: GroupLimits,
     ) -> RegisteredCall<'_> {
         let mut all = self.0.lock();
-        let calls = all.entry(key.clone()).or_default();
+        let calls = all.entry(queue_key.clone()).or_default();
         if calls.queue.is_none() {
-            let is_same_key = calls.last_key.as_ref() == Some(written);
-            calls.last_key = Some(written.clone());
+            let is_same_key = calls.last_key.as_ref() == Some(key);
+            calls.last_key = Some(key.clone());
             if needs_queue(calls.count, is_same_key) {
                 calls.queue = Some(Arc::new(Mutex::new(GroupQueue::new(limits))));
             }
@@ -49,7 +49,7 @@ impl GroupRegistry {
         RegisteredCall {
             queue: calls.queue.clone(),
             registry: self,
-            key,
+            queue_key,
         }
     }
 }
@@ -57,14 +57,14 @@ impl GroupRegistry {
 /// One running call.
 pub(crate) struct RegisteredCall<'a> {
     registry: &'a GroupRegistry,
-    key: GroupQueueKey,
+    queue_key: GroupQueueKey,
     /// `None` if the call runs alone.
     pub(crate) queue: Option<Arc<Mutex<GroupQueue>>>,
 }
 
 impl RegisteredCall<'_> {
     pub(crate) fn has_region(&self) -> bool {
-        let (region, _) = &self.key;
+        let (region, _) = &self.queue_key;
         region.is_some()
     }
 }
@@ -72,10 +72,11 @@ impl RegisteredCall<'_> {
 impl Drop for RegisteredCall<'_> {
     fn drop(&mut self) {
         let mut all = self.registry.0.lock();
-        if let Some(calls) = expected(all.get_mut(&self.key), "an entry stays while it has calls") {
+        let entry = all.get_mut(&self.queue_key);
+        if let Some(calls) = expected(entry, "an entry stays while it has calls") {
             calls.count -= 1;
             if calls.count == 0 {
-                all.remove(&self.key);
+                all.remove(&self.queue_key);
             }
         }
     }

@@ -84,15 +84,15 @@ pub(super) fn size_of_write(key: &Key, value: Option<&Value>) -> usize {
     key.len() + value.map_or(0, |value| value.len())
 }
 
-/// Whether a call opens a queue if so many `others` run alone in its region. Two calls on different
-/// keys often meet by chance, and a group of one would only add a task.
+/// Whether a call opens a queue, given the number of `others` that run alone in its region. Two
+/// calls on different keys often meet by chance, and a group of one would only add a task.
 pub(super) fn needs_queue(others: usize, is_same_key: bool) -> bool {
     others >= 2 || is_same_key
 }
 
-/// The size from which a region group takes no further keys, in a queue with so many calls. One
-/// thread of TiKV processes all keys of a request, so several even groups are faster than a large
-/// one. Small ones would need too many Raft writes.
+/// The size from which a region group takes no further keys, given the number of `calls` in the
+/// queue. One thread of TiKV processes all keys of a request, so several groups of equal size are
+/// faster than a large one. Small groups would need too many Raft writes.
 pub(super) fn target_size(calls: usize) -> usize {
     (calls / SLOTS).clamp(GROUP_CALLS_MAX / 4, GROUP_CALLS_MAX)
 }
@@ -106,21 +106,27 @@ pub(super) fn takes_newest(oldest: &Schedule, now: Instant) -> bool {
 /// The groups that have stopped waiting for a member's closure.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Misses {
+    /// All such groups.
     all: usize,
+    /// Those that the member has missed by its own delay.
     own: usize,
 }
 
 impl Misses {
-    /// Counts a miss, and returns whether the member now runs alone.
-    ///
-    /// `idle` is the time since any closure of the queue has run. If that is short, the other
-    /// closures have used up the wait. Such misses only end the grouping of a call that is never
-    /// among those that run: even one closure in each group would have reached the call by then.
-    pub(super) fn count(&mut self, idle: Duration) -> bool {
+    /// Counts a miss. `idle` is the time since any closure of the queue has run. If that time is
+    /// short, the other closures have used up the wait, so the delay is not the member's own.
+    pub(super) fn record(&mut self, idle: Duration) {
         self.all += 1;
         if plant!(GroupBlamesMissedClosures => true, else is_long_for_closure(idle)) {
             self.own += 1;
         }
+    }
+
+    /// Whether the member has missed so many groups that it runs alone.
+    ///
+    /// The limit of all misses is for a call whose closure never gets to run. Even if each group
+    /// ran only one closure, that many groups would have reached every member.
+    pub(super) fn are_too_many(self) -> bool {
         self.own >= OWN_MISSES_MAX || self.all >= GROUP_CALLS_MAX
     }
 }
@@ -192,7 +198,8 @@ pub(super) fn member_verdict(
         Err(Error::Undetermined(_)) if may_be_applied => MemberVerdict::Return,
         Err(Error::Undetermined(_)) => MemberVerdict::Requeue,
         Err(Error::Locked(_)) if kind == GroupKind::Region => MemberVerdict::Requeue,
-        // A key group only fails so after all attempts of a put without a timeout.
+        // A key group returns a retryable error only after as many attempts as a put without a
+        // timeout makes. So only a member with a deadline may try again after that.
         Err(error) if error.is_retryable() && (kind == GroupKind::Region || has_deadline) => {
             MemberVerdict::Requeue
         }
@@ -229,8 +236,12 @@ mod tests {
     fn only_its_own_misses_soon_make_a_call_run_alone() {
         for (idle_ms, expected) in [(5, 4), (4, 256)] {
             let mut misses = Misses::default();
-            let count = (1..).find(|_| misses.count(Duration::from_millis(idle_ms)));
-            assert_eq!(count, Some(expected), "{idle_ms} ms");
+            let mut count = 0;
+            while !misses.are_too_many() && count <= expected {
+                misses.record(Duration::from_millis(idle_ms));
+                count += 1;
+            }
+            assert_eq!(count, expected, "{idle_ms} ms");
         }
     }
 

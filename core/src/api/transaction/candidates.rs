@@ -36,7 +36,8 @@ impl Candidates {
         }
     }
 
-    /// Starts again at the first of the keys, at a new version.
+    /// Starts a new scan at the first key that has not been tried, so that a pessimistic
+    /// transaction reads a newer version.
     pub(super) fn renew(&mut self) {
         let range = &self.position.range;
         let rest = match self.keys.front() {
@@ -52,7 +53,8 @@ impl Candidates {
         *self = Candidates::new(range, self.reverse, self.reads.clone());
     }
 
-    /// The part of `rest`, the end of the range, that was scanned.
+    /// The part of `rest` that was scanned already. `rest` is the part of the range whose rows have
+    /// not been returned yet.
     pub(super) fn scanned(&self, rest: KeyRange) -> KeyRange {
         if self.has_ended {
             return rest;
@@ -93,15 +95,19 @@ impl Candidates {
 
     /// Takes the keys of further regions that have arrived already, up to `keys_max` in total.
     pub(super) fn add_arrived(&mut self, call: &TxnCall<'_>, keys_max: usize) -> Result<()> {
-        let until = call.options.deadline(call.io.began());
+        let deadline = call.options.deadline(call.io.began());
         while self.keys.len() < keys_max
-            && let Some(page) = self.scan.as_mut().and_then(|it| it.arrived_page(until))
+            && let Some(scan) = &mut self.scan
         {
-            self.add(Some(page?));
+            match scan.arrived_page(deadline) {
+                Some(page) => self.add(Some(page?)),
+                None => break,
+            }
         }
         Ok(())
     }
 
+    /// Appends the keys of a page. `None` is the end of the range.
     fn add(&mut self, page: Option<Page>) {
         self.has_ended = page.is_none();
         if let Some(page) = page {

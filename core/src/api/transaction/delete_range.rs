@@ -98,12 +98,13 @@ impl TxnCall<'_> {
     /// The deletions of a transaction whose locks are newer than its snapshot. They cover the
     /// newest rows, and those of the snapshot, which its later reads would otherwise return.
     async fn newest_deletions(&self, range: KeyRange) -> Result<Vec<KeyWrite>> {
+        // One scan is enough, unless a write conflict shows that the range has changed.
         match self
             .scan_deletions(self.unchanged_rows(range.clone()))
             .await
         {
             Err(Error::WriteConflict(_)) => {}
-            listed => return listed,
+            result => return result,
         }
 
         let mut deletions = self

@@ -111,6 +111,7 @@ impl TxnCall<'_> {
         self.visible_values(keys, own, locked).await
     }
 
+    /// For each key, the transaction's `own` write, or else the value in `locked`.
     async fn visible_values(
         &self,
         keys: &[Key],
@@ -118,7 +119,7 @@ impl TxnCall<'_> {
         locked: LockResults,
     ) -> Result<Values> {
         plant!(ReadBeforeLock => boxed(self.txn.batch_get(keys.to_vec())).await);
-        let visible = |(key, own)| match own {
+        let visible = |(key, write)| match write {
             Overlay::Value(value) => Some(value),
             Overlay::Deleted => None,
             Overlay::Unknown => locked.get(key)?.value.clone(),
@@ -151,13 +152,13 @@ impl TxnCall<'_> {
             let reads = inner.shared.reads(version);
             reads.batch_get(&mut call, &keys, ValueRequest::Value).await
         };
-        let found = boxed(read).await;
+        let values = boxed(read).await;
 
         // The end of the transaction takes precedence over an error of the read.
         self.txn.check_open()?;
-        for (key, found) in keys.iter().zip(found?) {
-            if let Some(locked) = locked.get_mut(key) {
-                locked.value = found.map(|found| found.value);
+        for (key, found) in keys.iter().zip(values?) {
+            if let Some(entry) = locked.get_mut(key) {
+                entry.value = found.map(|stored| stored.value);
             }
         }
         Ok(())

@@ -38,8 +38,8 @@ impl Transaction {
         if self.is_pessimistic() {
             Ok(self.lock_and_read(vec![key]).await?.pop().flatten())
         } else {
-            let found = self.read(key, ReadPurpose::ForUpdate, ValueRequest::Value);
-            Ok(found.await?.map(value))
+            let reading = self.read(key, ReadPurpose::ForUpdate, ValueRequest::Value);
+            Ok(reading.await?.map(value))
         }
     }
 

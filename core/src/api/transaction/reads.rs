@@ -34,8 +34,8 @@ impl Transaction {
     /// Safe at any time: the call changes no data.
     #[doc(alias = "ErrNotExist")]
     pub async fn get(&self, key: impl Into<Key>) -> Result<Option<Bytes>> {
-        let found = self.read(key.into(), ReadPurpose::Plain, ValueRequest::Value);
-        Ok(found.await?.map(value))
+        let reading = self.read(key.into(), ReadPurpose::Plain, ValueRequest::Value);
+        Ok(reading.await?.map(value))
     }
 
     /// Keeps the values of later reads out of the cache, for a transaction that reads no key twice.
@@ -130,8 +130,8 @@ impl Transaction {
         &self,
         key: impl Into<Key>,
     ) -> Result<Option<(Bytes, Option<Timestamp>)>> {
-        let found = self.read(key.into(), ReadPurpose::Plain, ValueRequest::CommitTs);
-        Ok(found.await?.map(value_and_commit_ts))
+        let reading = self.read(key.into(), ReadPurpose::Plain, ValueRequest::CommitTs);
+        Ok(reading.await?.map(value_and_commit_ts))
     }
 
     /// Reads many keys like [`get_with_commit_ts`](Self::get_with_commit_ts), in the order of
@@ -192,8 +192,8 @@ impl Transaction {
         let read = txn_call!(self, "batch_get", |call| {
             call.read_many(&keys, purpose, None, wanted).await
         });
-        let found = boxed(read).await?.into_iter();
-        Ok(found.map(|found| found.map(output)).collect())
+        let values = boxed(read).await?.into_iter();
+        Ok(values.map(|found| found.map(output)).collect())
     }
 
     pub(super) fn scan_at_read_timestamp(&self, range: KeyRange) -> Scan {
@@ -264,44 +264,39 @@ impl Transaction {
 }
 
 impl TxnCall<'_> {
-    /// Reads many keys, in their order: with `reads`, or else at the read timestamp.
+    /// Reads many keys, in their order: with `reader`, or else at the read timestamp.
     pub(super) async fn read_many(
         &mut self,
         keys: &[Key],
         purpose: ReadPurpose,
-        reads: Option<Arc<SnapshotReader>>,
+        reader: Option<Arc<SnapshotReader>>,
         wanted: ValueRequest,
     ) -> Result<Vec<Option<ReadValue>>> {
         let txn = self.txn;
         txn.check_purpose(purpose, keys)?;
         let own = self.own_writes(keys, FlushedRead::FillCache).await?;
         let has_unknown = own.contains(&Overlay::Unknown);
-        let reads = match reads {
+        let reader = match reader {
+            Some(reader) => reader,
             None if has_unknown => txn.begin_read(purpose, &mut self.options)?,
             // No stored value is read, so this must not count as an inexact read, which would
             // restrict the commit.
-            given => given.unwrap_or_else(|| txn.reader()),
+            None => txn.reader(),
         };
 
         let unknown: KeyList = keys_to_read(keys, &own).collect();
         let step = &mut self.step(budget::READ_MS);
-        let read = unknown.read(&reads, step, wanted).await?;
-        txn.record_reads(keys_to_read(keys, &own).zip(&read), wanted)?;
+        let stored = unknown.read(&reader, step, wanted).await?;
+        txn.record_reads(keys_to_read(keys, &own).zip(&stored), wanted)?;
         txn.protect(purpose, keys)?;
-
-        let mut read = read.into_iter();
-        let visible = |own| match own {
-            Overlay::Value(value) => Some(uncommitted(value)),
-            Overlay::Deleted => None,
-            Overlay::Unknown => read.next().flatten(),
-        };
-        Ok(own.into_iter().map(visible).collect())
+        Ok(merge_values(own, stored))
     }
 
     /// Returns the transaction's own write to a key, buffered or flushed.
     pub(super) async fn own_write(&self, key: &Key) -> Result<Overlay> {
         let buffered = self.txn.lock_buffer().lookup(key)?;
         let is_buffered_and_open = buffered != Overlay::Unknown && !self.txn.has_ended();
+        // The reads of a pipelined transaction fail after its end, even those of buffered writes.
         if is_buffered_and_open || self.txn.mode() != Mode::Pipelined {
             return Ok(buffered);
         }
@@ -310,13 +305,13 @@ impl TxnCall<'_> {
     }
 
     /// As [`own_write`](Self::own_write), for many keys.
-    async fn own_writes(&self, keys: &[Key], read: FlushedRead) -> Result<Vec<Overlay>> {
+    async fn own_writes(&self, keys: &[Key], caching: FlushedRead) -> Result<Vec<Overlay>> {
         let buffered = self.txn.buffered(keys)?;
         let Some(pipeline) = self.txn.inner.written.pipeline() else {
             return Ok(buffered);
         };
         self.txn.check_open()?;
-        let flushed = boxed(pipeline.read(self.io, &self.options, keys, read)).await?;
+        let flushed = boxed(pipeline.read(self.io, &self.options, keys, caching)).await?;
         let merge = |(buffered, flushed)| Overlay::or(buffered, overlay_of_flushed(flushed));
         Ok(buffered.into_iter().zip(flushed).map(merge).collect())
     }
@@ -328,6 +323,18 @@ fn keys_to_read<'a>(keys: &'a [Key], own: &[Overlay]) -> impl Iterator<Item = &'
         .zip(own)
         .filter(|(_, write)| **write == Overlay::Unknown)
         .map(|(key, _)| key)
+}
+
+/// The value that the transaction sees for each entry of `own`. `stored` has one result for each
+/// entry that is [`Overlay::Unknown`], in the same order.
+fn merge_values(own: Vec<Overlay>, stored: Vec<Option<ReadValue>>) -> Vec<Option<ReadValue>> {
+    let mut stored = stored.into_iter();
+    let take_visible = |write| match write {
+        Overlay::Value(value) => Some(uncommitted(value)),
+        Overlay::Deleted => None,
+        Overlay::Unknown => stored.next().flatten(),
+    };
+    own.into_iter().map(take_visible).collect()
 }
 
 pub(super) fn value(found: ReadValue) -> Bytes {

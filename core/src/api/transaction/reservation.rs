@@ -58,14 +58,14 @@ struct ReservationExpiry {
 
 impl Reservation {
     /// Creates a holder with an unused `start_ts`, whose snapshot is at `now` or later. The lock
-    /// requests get the call options of the `last` attempt.
+    /// requests get the call options of the last attempt.
     pub(in crate::api) fn new(
         client: &ClientHandle,
         shared: Arc<Shared>,
         start_ts: Timestamp,
         now: Timestamp,
         options: &TransactionOptions,
-        last: Option<&CallOptions>,
+        last_call_options: Option<&CallOptions>,
     ) -> Self {
         let mut options = options.clone();
         options.mode = Mode::Pessimistic;
@@ -74,13 +74,13 @@ impl Reservation {
             locks.raise_to(now);
         }
 
-        if let Some(mut last) = last.cloned() {
+        if let Some(mut inherited) = last_call_options.cloned() {
             // A timeout that the closure has set is for one call, and not for all attempts.
-            if last.timeout != client.call_options.timeout {
-                last.retry_timeout = earliest(last.retry_timeout, last.timeout);
-                last.timeout = client.call_options.timeout;
+            if inherited.timeout != client.call_options.timeout {
+                inherited.retry_timeout = earliest(inherited.retry_timeout, inherited.timeout);
+                inherited.timeout = client.call_options.timeout;
             }
-            *holder.inner.call_options.lock() = Arc::new(last);
+            *holder.inner.call_options.lock() = Arc::new(inherited);
         }
         if holder.options().heartbeats {
             let mut call_options = holder.inner.call_options.lock();
@@ -118,7 +118,8 @@ impl Reservation {
             ..LockOptions::default()
         };
         let mut values = {
-            // The lock may be granted while this is not polled.
+            // TiKV may grant the lock while this future is not polled. The lock must then expire
+            // too, so a task watches for it until the request has returned.
             let _expiry = self.spawn_expiry(io, hold);
             self.request(io, first, options).await?
         };
@@ -129,10 +130,10 @@ impl Reservation {
         self.may_wait = plan.waits_for_all;
 
         let version = self.holder.for_update_timestamp();
-        // A closure that reads only the locked value needs no timestamp from PD. Its other reads
-        // make the check themselves.
-        let is_plausible = !self.snapshot_age(io.now() + PD_TICKS).is_zero();
-        if !others.is_empty() || !is_plausible {
+        // A closure that reads only the locked values needs no timestamp from PD. Any other read
+        // checks by itself that PD has reached the snapshot.
+        let is_ahead_of_pd = self.snapshot_age(io.now() + PD_TICKS).is_zero();
+        if !others.is_empty() || is_ahead_of_pd {
             self.reach_snapshot(io).await?;
         }
         for keys in others {
@@ -154,9 +155,12 @@ impl Reservation {
         io.spawn("pessimistic_rollback", move |io| async move {
             let expiry = async {
                 loop {
-                    let has_locks = holder.key_count() > 0;
-                    if sleep(&io, hold, Why::Application).await.is_err() || has_locks {
-                        // A commit that has taken the locks over is slow, but not stuck.
+                    // Read before the sleep, so that the locks get a whole interval.
+                    let had_locks = holder.key_count() > 0;
+                    let slept = sleep(&io, hold, Why::Application).await;
+                    if slept.is_err() || had_locks {
+                        // A commit that has taken the locks over has ended the holder. It is slow
+                        // but not stuck, so the other calls go on waiting for it.
                         if let Some(key) = holder.primary_lock()
                             && !holder.has_ended()
                         {
@@ -226,13 +230,7 @@ impl Reservation {
         io: &Io<'_>,
         mut input: Box<CommitInput>,
     ) -> Result<Box<CommitInput>> {
-        let keys = input
-            .mutations
-            .items()
-            .iter()
-            .map(|item| Key::from(item.key.clone()));
-        let keys =
-            Vec::from_iter(keys.filter(|key| self.holder.lock_buffer().flags(key).is_none()));
+        let keys = self.unlocked_keys(&input);
         if !keys.is_empty() {
             self.reach_snapshot(io).await?;
             // The request fails if one of these keys was written after the snapshot.
@@ -259,6 +257,14 @@ impl Reservation {
         Ok(input)
     }
 
+    /// The keys of a commit that the holder has not locked.
+    fn unlocked_keys(&self, input: &CommitInput) -> Vec<Key> {
+        let items = input.mutations.items().iter();
+        let keys = items.map(|item| Key::from(item.key.clone()));
+        keys.filter(|key| self.holder.lock_buffer().flags(key).is_none())
+            .collect()
+    }
+
     /// Makes a lock call, which ends when the locks expire.
     async fn request(
         &self,
@@ -266,16 +272,16 @@ impl Reservation {
         keys: &[Key],
         options: LockOptions,
     ) -> Result<LockResults> {
-        let expiry = self.expiry.as_ref().map(|expiry| expiry.at);
-        let locked = until(
+        let expires_at = self.expiry.as_ref().map(|expiry| expiry.at);
+        let locking = until(
             io,
-            expiry,
+            expires_at,
             Why::Turn,
             self.wait_for_locks(io, keys, options),
         );
-        match locked.await.and_then(|locked| locked) {
+        match locking.await.and_then(|lock_result| lock_result) {
             Err(_) if self.has_expired(io.now()) || self.holder.has_ended() => Err(expired()),
-            locked => locked,
+            result => result,
         }
     }
 
@@ -303,6 +309,8 @@ impl Reservation {
         loop {
             options.timeout = end.since(io.now());
             if has_locks {
+                // The request waits only as long as the call has waited so far, so that a cycle of
+                // waits is found early.
                 options.timeout = options
                     .timeout
                     .min(io.now().since(began).max(FIRST_LOCK_CHECK));
@@ -316,7 +324,8 @@ impl Reservation {
             // A younger optimistic commit may be waiting for the holder. If that commit is from
             // another client library, it does not give up, and TiKV does not detect the deadlock.
             let may_be_cycle = has_locks && lock.for_update_ts.is_none() && lock.held_by > start_ts;
-            if is_last && Some(end) != conflicts_at {
+            let ends_in_conflict = Some(end) == conflicts_at;
+            if is_last && !ends_in_conflict {
                 return Err(Error::Locked(lock).after_waiting(io.now().since(began)));
             } else if is_last || may_be_cycle {
                 return Err(Error::WriteConflict(Box::new(WriteConflict {

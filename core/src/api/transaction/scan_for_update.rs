@@ -61,7 +61,7 @@ pub struct ScanForUpdate {
     txn: Transaction,
     position: ScanPosition,
     /// The number of rows until the limit.
-    left: usize,
+    rows_remaining: usize,
     skip_locked: bool,
     candidates: Candidates,
     /// Locked rows that have not been returned yet.
@@ -86,7 +86,7 @@ impl ScanForUpdate {
             txn: txn.clone(),
             recording: read_set.map(|read_set| ScanRecording::new(read_set, range.clone())),
             position: ScanPosition::new(range.clone()),
-            left: usize::MAX,
+            rows_remaining: usize::MAX,
             skip_locked: false,
             candidates: Candidates::new(range, false, txn.reader()),
             locked: VecDeque::new(),
@@ -97,7 +97,7 @@ impl ScanForUpdate {
     /// Returns at most `rows` rows. Only those rows are locked, plus any that are deleted during
     /// the scan, or whose insertion fails during it.
     pub fn limit(mut self, rows: usize) -> Self {
-        self.left = rows;
+        self.rows_remaining = rows;
         self
     }
 
@@ -174,9 +174,10 @@ impl ScanForUpdate {
             let mut rows = Vec::new();
             let mut is_exhausted = false;
             let mut skipping = SkipLockedState::default();
-            while self.left > 0 && (rows_wanted == RowsWanted::All || rows.is_empty()) {
+            while self.rows_remaining > 0 && (rows_wanted == RowsWanted::All || rows.is_empty()) {
                 txn.check_may_lock()?;
-                if self.restart_if_undone() {
+                let has_restarted = self.restart_if_undone();
+                if has_restarted {
                     is_exhausted = false;
                 }
                 if let Some(row) = self.take_locked()? {
@@ -185,12 +186,13 @@ impl ScanForUpdate {
                 } else if is_exhausted {
                     self.record_through(None)?;
                     // A finished scan stays finished.
-                    self.left = 0;
+                    self.rows_remaining = 0;
                 } else {
                     // Concurrent calls may write the rows that are read, and undo those writes.
                     let mark = txn.buffer().undo_mark(&KeyRange::empty());
                     self.mark = Some(mark.with_later_writes());
-                    is_exhausted = !self.lock_more(call, &mut skipping, rows_wanted).await?;
+                    let has_more = self.lock_more(call, &mut skipping, rows_wanted).await?;
+                    is_exhausted = !has_more;
                 }
             }
             Ok(rows)
@@ -218,6 +220,8 @@ impl ScanForUpdate {
             self.locked.clear();
             return true;
         }
+        // The mark of a read covers any later write. Once the read has ended, it is narrowed to the
+        // writes in the range that was scanned.
         if mark.has_later_writes() {
             self.mark = Some(buffer.undo_mark(&self.candidates.scanned(self.rest())));
         }
@@ -239,7 +243,7 @@ impl ScanForUpdate {
                 Overlay::Deleted => continue,
                 Overlay::Unknown => value,
             };
-            self.left -= 1;
+            self.rows_remaining -= 1;
             self.position.last = Some(key.clone());
             return Ok(Some(KvPair::new(key, value)));
         }
@@ -261,22 +265,24 @@ impl ScanForUpdate {
             ));
         }
 
-        let wanted = self.left.min(rows_per_lock(rows_wanted, self.skip_locked));
+        let count = self
+            .rows_remaining
+            .min(rows_per_lock(rows_wanted, self.skip_locked));
         let skips = self.skip_locked && !call.options.fails_on_locks;
         let expected = if skips {
-            wanted + SPARE_KEYS
+            count + SPARE_KEYS
         } else {
-            self.left
+            self.rows_remaining
         };
         let candidates = &mut self.candidates;
-        candidates.fill(call, wanted, expected).await?;
+        candidates.fill(call, count, expected).await?;
         if candidates.keys.is_empty() {
             return Ok(false);
         }
 
         let rows = match locks {
-            Some(locks) if skips => skipping.round(call, locks, candidates, wanted).await?,
-            _ => lock_first(call, candidates, wanted).await?,
+            Some(locks) if skips => skipping.round(call, locks, candidates, count).await?,
+            _ => lock_first(call, candidates, count).await?,
         };
         self.locked.extend(rows);
         Ok(true)
@@ -325,7 +331,7 @@ impl fmt::Debug for ScanForUpdate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ScanForUpdate")
             .field("range", &self.rest())
-            .field("limit", &self.left)
+            .field("limit", &self.rows_remaining)
             .field("reverse", &self.candidates.reverse)
             .field("skip_locked", &self.skip_locked)
             .finish_non_exhaustive()

@@ -55,6 +55,15 @@ enum RowOutcome {
     Hidden,
 }
 
+/// The candidates that one round tries.
+#[derive(Debug, PartialEq)]
+struct Chosen {
+    keys: Vec<Key>,
+    /// The number of candidates that the round uses up: these keys, and the held keys that were
+    /// skipped to find them.
+    passed: usize,
+}
+
 impl SkipLockedState {
     /// Tries the first candidates. Returns those that it has locked, `wanted` at most.
     pub(super) async fn round(
@@ -70,25 +79,25 @@ impl SkipLockedState {
 
         // It must be certain that the primary exists before other locks name it.
         let count = if locks.primary().is_some() { wanted } else { 1 };
-        let (keys, passed) = choose(&candidates.keys, &self.held, count);
-        let tried = if self.is_contended && !keys.is_empty() {
+        let Chosen { keys, passed } = choose(&candidates.keys, &self.held, count);
+        let outcomes = if self.is_contended && !keys.is_empty() {
             let following = sorted_keys(candidates.keys.range(passed..).cloned().collect());
             self.try_and_list(call, locks, &keys, following, wanted)
                 .await?
-        } else if let Some(tried) = try_together(call, locks, &keys).await? {
-            tried
+        } else if let Some(outcomes) = try_together(call, locks, &keys).await? {
+            outcomes
         } else {
             self.is_contended = true;
             return Ok(Vec::new());
         };
         candidates.keys.drain(..passed);
         if !keys.is_empty() {
-            self.is_contended = tried.iter().any(|it| matches!(it, RowOutcome::Refused));
+            self.is_contended = outcomes.iter().any(|it| matches!(it, RowOutcome::Refused));
         }
 
         let mut rows = Vec::new();
-        for (key, tried) in keys.into_iter().zip(tried) {
-            match tried {
+        for (key, outcome) in keys.into_iter().zip(outcomes) {
+            match outcome {
                 RowOutcome::Locked(value) => rows.push(KvPair::new(key, value)),
                 RowOutcome::Deleted => self.deleted += 1,
                 RowOutcome::Refused | RowOutcome::Hidden => {}
@@ -110,7 +119,8 @@ impl SkipLockedState {
         following: Vec<Key>,
         wanted: usize,
     ) -> Result<Vec<RowOutcome>> {
-        // Lists that find nothing get rarer: a store refuses them while it writes a commit.
+        // While the lists find no lock, they are requested at doubling intervals. A store refuses
+        // such a request while it writes a commit.
         let is_due = self.rounds_without_held == 0 || self.rounds_without_held.is_power_of_two();
         self.rounds_without_held = self.rounds_without_held.saturating_add(1);
         if following.is_empty() || !is_due {
@@ -122,11 +132,11 @@ impl SkipLockedState {
         let held = Mutex::default();
         let mut step = call.step(budget::READ_MS);
         let listing = pin!(locks.list_held(&mut step, &following, &held));
-        let tried = match select(pin!(try_each(call, keys)), listing).await {
+        let outcomes = match select(pin!(try_each(call, keys)), listing).await {
             Either::Right(((), trying)) => trying.await?,
-            Either::Left((tried, listing)) => {
-                let tried = tried?;
-                let locked = tried
+            Either::Left((result, listing)) => {
+                let outcomes = result?;
+                let locked = outcomes
                     .iter()
                     .filter(|it| matches!(it, RowOutcome::Locked(_)));
                 if locked.count() < wanted {
@@ -134,7 +144,7 @@ impl SkipLockedState {
                     let end = io.now() + io.now().since(began).max(LIST_WAIT_MIN);
                     let _ = until(io, Some(end), Why::Response, listing).await;
                 }
-                tried
+                outcomes
             }
         };
 
@@ -142,13 +152,12 @@ impl SkipLockedState {
         if !self.held.is_empty() {
             self.rounds_without_held = 0;
         }
-        Ok(tried)
+        Ok(outcomes)
     }
 }
 
-/// Chooses the first `count` keys that are not `held`. Also returns the number of keys up to the
-/// last of them, or of all keys if there are too few.
-fn choose(keys: &VecDeque<Key>, held: &BTreeSet<Key>, count: usize) -> (Vec<Key>, usize) {
+/// Chooses the first `count` keys that are not `held`, or all such keys if there are fewer.
+fn choose(keys: &VecDeque<Key>, held: &BTreeSet<Key>, count: usize) -> Chosen {
     let mut chosen = Vec::new();
     let mut passed = 0;
     for key in keys {
@@ -160,7 +169,10 @@ fn choose(keys: &VecDeque<Key>, held: &BTreeSet<Key>, count: usize) -> (Vec<Key>
             chosen.push(key.clone());
         }
     }
-    (chosen, passed)
+    Chosen {
+        keys: chosen,
+        passed,
+    }
 }
 
 /// Tries all rows with one call if it can. `None`: that was refused, and its locks are released.
@@ -174,18 +186,18 @@ async fn try_together(
     if keys.len() < 2 || !keys.iter().all(is_unwritten) {
         return try_each(call, keys).await.map(Some);
     }
-    let tried = |value: Option<Bytes>| value.map_or(RowOutcome::Deleted, RowOutcome::Locked);
+    let outcome_of = |value: Option<Bytes>| value.map_or(RowOutcome::Deleted, RowOutcome::Locked);
     match call.lock_and_read(keys, without_waiting(true)).await {
         Err(Error::Locked(_) | Error::WriteConflict(_)) => Ok(None),
         // An earlier call has failed to lock the primary.
         Err(Error::InvalidArgument { .. }) if locks.primary().is_none() => Ok(None),
-        values => Ok(Some(values?.into_iter().map(tried).collect())),
+        values => Ok(Some(values?.into_iter().map(outcome_of).collect())),
     }
 }
 
 async fn try_each(call: &TxnCall<'_>, keys: &[Key]) -> Result<Vec<RowOutcome>> {
-    let tried = join_all(keys.iter().map(|key| try_one(call, key))).await;
-    tried.into_iter().collect()
+    let results = join_all(keys.iter().map(|key| try_one(call, key))).await;
+    results.into_iter().collect()
 }
 
 async fn try_one(call: &TxnCall<'_>, key: &Key) -> Result<RowOutcome> {
@@ -200,13 +212,12 @@ async fn try_one(call: &TxnCall<'_>, key: &Key) -> Result<RowOutcome> {
     loop {
         let lock = match call.lock_and_read(std::slice::from_ref(key), options).await {
             Err(Error::Locked(lock)) => lock,
-            value => {
-                return Ok(value?
-                    .pop()
-                    .flatten()
-                    .map_or(RowOutcome::Deleted, RowOutcome::Locked));
+            result => {
+                let value = result?.pop().flatten();
+                return Ok(value.map_or(RowOutcome::Deleted, RowOutcome::Locked));
             }
         };
+        // The `commit` of a recent async commit may have returned, so its row is not skipped yet.
         let waits = lock.is_async_commit && services.awaits(call.io, lock.min_commit_ts);
         if !waits || !call.options.retries {
             return Ok(RowOutcome::Refused);
@@ -244,7 +255,11 @@ mod tests {
             ("abcd", 1, "", 4),
         ] {
             let found = choose(&keys("abcd").collect(), &keys(held).collect(), count);
-            assert_eq!(found, (keys(chosen).collect(), passed), "{held} {count}");
+            let expected = Chosen {
+                keys: keys(chosen).collect(),
+                passed,
+            };
+            assert_eq!(found, expected, "{held} {count}");
         }
     }
 }

@@ -134,8 +134,8 @@ impl Transaction {
         if self.mode() != Mode::Optimistic {
             return self.send_write(writes, intent).await;
         }
-        let below = intent.is_insert().then_some(Overlay::Unknown);
-        let stored = store(&mut self.buffer(), writes, below);
+        let earlier = intent.is_insert().then_some(Overlay::Unknown);
+        let stored = store(&mut self.buffer(), writes, earlier);
         let result = stored.and_then(|()| self.check_memory());
         self.errors().note(&result, false);
         result
@@ -200,8 +200,8 @@ impl TxnCall<'_> {
         self.lock(&keys, options).await?;
 
         // The lock has shown that the key has no stored value, or the transaction has deleted it.
-        let below = intent.is_insert().then_some(Overlay::Deleted);
-        store(&mut self.txn.buffer(), writes, below)
+        let earlier = intent.is_insert().then_some(Overlay::Deleted);
+        store(&mut self.txn.buffer(), writes, earlier)
     }
 
     async fn write_pipelined(
@@ -230,15 +230,18 @@ impl TxnCall<'_> {
     }
 }
 
-/// Stores writes. For an insertion, `below` is the transaction's write that the buffer lacks.
+/// Stores writes in the buffer.
+///
+/// `earlier` is `Some` only for an insertion. It is the state of the key if the buffer has no write
+/// to it: a flushed write, `Deleted` if the key is known to have no value, or else `Unknown`.
 pub(super) fn store(
     buffer: &mut MemBuffer,
     writes: &[KeyWrite],
-    below: Option<Overlay>,
+    earlier: Option<Overlay>,
 ) -> Result<()> {
     buffer.check_open()?;
-    let must_not_exist = match below {
-        Some(below) => is_unwritten(buffer, writes, below)?,
+    let must_not_exist = match earlier {
+        Some(earlier) => is_unwritten(buffer, writes, earlier)?,
         None => false,
     };
     if must_not_exist {
@@ -252,9 +255,9 @@ pub(super) fn store(
 /// Whether the transaction has not written the inserted key, so that TiKV must check for a stored
 /// value. Returns `false` if the transaction has deleted the key, and fails if it has written a
 /// value.
-fn is_unwritten(buffer: &MemBuffer, insertion: &[KeyWrite], below: Overlay) -> Result<bool> {
+fn is_unwritten(buffer: &MemBuffer, insertion: &[KeyWrite], earlier: Overlay) -> Result<bool> {
     let (key, _) = &insertion[0];
-    match buffer.lookup(key)?.or(below) {
+    match buffer.lookup(key)?.or(earlier) {
         Overlay::Value(_) => Err(Error::KeyExists { key: key.clone() }),
         own => Ok(own == Overlay::Unknown),
     }

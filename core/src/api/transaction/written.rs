@@ -17,6 +17,7 @@ use crate::txn::removals::Removals;
 use crate::txn::snapshot::SnapshotReader;
 use crate::txn::unattended::Abandoned;
 
+/// The state that an open transaction has in TiKV.
 pub(super) enum WrittenState {
     /// Nothing: the transaction is optimistic.
     Nothing,

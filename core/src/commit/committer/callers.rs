@@ -58,7 +58,7 @@ impl CallerGuard {
         };
 
         let ended = match joined {
-            Ok(ended) => ended.map_err(|error| committer.with_token(error)),
+            Ok(task_result) => task_result.map_err(|error| committer.with_token(error)),
             Err(Dropped) => match committer.point.forbid() {
                 Ok(()) => Err(Error::Closed),
                 Err(commit_ts) => Err(committer.undetermined(commit_ts, Error::Closed)),
@@ -83,7 +83,8 @@ impl Committer {
     /// the returned permit is dropped.
     pub(super) fn share(self: &Arc<Self>, shared: &SharedCommit) -> QueuePermit {
         let awaited = shared.all.enter(self.start_ts);
-        if !shared.begin(self.clone()) {
+        let is_allowed = shared.begin(self.clone());
+        if !is_allowed {
             // A forbidden commit still runs, to remove the pessimistic locks that it has taken
             // over.
             _ = self.point.forbid();
@@ -100,10 +101,11 @@ impl Committer {
         work: impl Future<Output = Result<T>>,
     ) -> Result<T> {
         match select(pin!(signal.wait()), pin!(work)).await {
-            Either::Left(((), work)) if self.point.stop().is_err() => {
-                until(io, Some(io.now() + ABORT_GRACE), Why::Response, work).await?
-            }
-            Either::Left(_) => {
+            Either::Left(((), work)) => {
+                let may_be_committed = self.point.stop().is_err();
+                if may_be_committed {
+                    return until(io, Some(io.now() + ABORT_GRACE), Why::Response, work).await?;
+                }
                 let exceeded = DeadlineExceeded::new(Why::CallerDeadline, 0, None);
                 Err(Error::DeadlineExceeded(exceeded.into()))
             }

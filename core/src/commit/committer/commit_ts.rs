@@ -20,10 +20,12 @@ impl Committer {
     /// validates its reads.
     pub(super) async fn next_commit_ts(
         &self,
-        rounds: &mut Call<'_>,
+        retries: &mut Call<'_>,
         above: Timestamp,
     ) -> Result<CommitEvent> {
-        plant!(boxed(planted::next_commit_ts(self, rounds, above)).await);
+        plant!(boxed(planted::next_commit_ts(self, retries, above)).await);
+        // `above` is the start timestamp at first, and the lock's `min_commit_ts` after a
+        // rejection.
         let was_rejected = above > self.start_ts;
         if was_rejected {
             if self.validation.is_some() {
@@ -39,10 +41,10 @@ impl Committer {
             let cause = Error::Aborted {
                 message: message.into(),
             };
-            rounds.back_off(BackoffKind::CommitTsLag, cause).await?;
+            retries.back_off(BackoffKind::CommitTsLag, cause).await?;
         }
 
-        let commit_ts = self.enter_second_phase(rounds, above).await?;
+        let commit_ts = self.enter_second_phase(retries, above).await?;
         self.run_commit_check(commit_ts)?;
         Ok(match self.validation {
             Some(_) => CommitEvent::CommitTsToValidate(commit_ts),
@@ -105,9 +107,11 @@ impl Committer {
         above: Timestamp,
         mut prefetched: Option<Timestamp>,
     ) -> Result<Timestamp> {
-        let after = self.input.commit_after;
+        let commit_after = self.input.commit_after;
         // The locks require a commit timestamp above `for_update_ts`, which may be ahead of PD.
-        let above = above.max(after.commit_ts).max(self.input.for_update_ts);
+        let above = above
+            .max(commit_after.commit_ts)
+            .max(self.input.for_update_ts);
         let mut lag = LagWait::new(call.io());
         loop {
             let ts = match prefetched.take() {
@@ -115,7 +119,7 @@ impl Committer {
                 None => self.input.cluster.oracle.timestamp(call).await?,
             };
             lag.on_timestamp(ts > above);
-            after.check_lag(ts)?;
+            commit_after.check_lag(ts)?;
             let age_ms = ts.physical_ms().saturating_sub(self.start_ts.physical_ms());
             check_age(Duration::from_millis(age_ms), &call.config().txn)?;
             if ts > above {

@@ -31,6 +31,13 @@ pub(super) struct PrewritePlan {
     txn_age: Duration,
 }
 
+/// The first heartbeat of a commit.
+pub(super) struct FirstHeartbeat {
+    /// The lock to keep alive.
+    pub(super) primary: PrimaryLock,
+    pub(super) due: Instant,
+}
+
 impl Committer {
     /// Runs all steps before the prewrites. It writes no locks.
     pub(super) async fn prepare(&self, call: &Call<'_>) -> Result<PrewritePlan> {
@@ -71,11 +78,11 @@ impl Committer {
             && let [first, .., last] = mutations.items()
         {
             // Several regions rule out one-phase commit, and its early timestamp would be wasted.
-            let first = first.key.clone().into();
+            let first_key = first.key.clone().into();
             let mut step = call.step(budget::PREWRITE_MS);
             let regions = &self.input.cluster.regions;
-            let region = regions.locate(&mut step, LookupKey::At(&first));
-            modes.one_phase = region.await.is_ok_and(|region| region.contains(&last.key));
+            let lookup = regions.locate(&mut step, LookupKey::At(&first_key));
+            modes.one_phase = lookup.await.is_ok_and(|region| region.contains(&last.key));
         }
         modes
     }
@@ -171,12 +178,8 @@ impl Committer {
         Ok(())
     }
 
-    /// The lock to keep alive, and the time of its first heartbeat.
-    pub(super) fn first_heartbeat(
-        &self,
-        call: &Call<'_>,
-        plan: &PrewritePlan,
-    ) -> (PrimaryLock, Instant) {
+    /// Plans the first heartbeat, so that it is sent before the primary lock can expire.
+    pub(super) fn first_heartbeat(&self, call: &Call<'_>, plan: &PrewritePlan) -> FirstHeartbeat {
         let config = &call.config().txn;
         let is_flushed = self.input.flushed.is_some();
         let half_ttl = config.lock_ttl / 2;
@@ -195,7 +198,8 @@ impl Committer {
         } else {
             config.max_lock_ttl
         };
-        // A pipelined lock has at least half its TTL left. Otherwise `delay` is half of the rest.
+        // When the heartbeat is due, a flushed lock has at least half its TTL left. Any other lock
+        // has used half of its remaining time, so another `delay` is left.
         let margin = if is_flushed { half_ttl } else { delay };
         let primary = PrimaryLock {
             key: self.input.mutations.primary_key(),
@@ -205,6 +209,7 @@ impl Committer {
             max_life,
             margin,
         };
-        (primary, plan.made_at + delay)
+        let due = plan.made_at + delay;
+        FirstHeartbeat { primary, due }
     }
 }

@@ -31,35 +31,26 @@ impl Committer {
         modes: AllowedModes,
     ) -> (CommitEvent, CommitMode) {
         let mut call = call.step(budget::PREWRITE_MS).in_stage(TxnStage::Prewrite);
-        let is_primary_first = self.as_waiting_commit(&call, modes).locks_primary_first();
-        let mut policy = FanOutPolicy::of_writes(&call.config().txn);
-        policy.first = is_primary_first.then(|| self.input.mutations.primary());
+        let policy = self.prewrite_policy(&call, modes);
 
         let mut is_resend = false;
         let progress = loop {
-            let work = Prewrite {
-                committer: self,
-                params,
-                modes,
-                is_resend,
-                progress: Mutex::new(PrewriteProgress::new(modes, is_resend)),
-                failed_assertion: Mutex::default(),
-            };
+            let work = Prewrite::new(self, params, modes, is_resend);
             let all = (0..self.input.mutations.len()).collect();
-            let ended = fan_out(&self.input.cluster, &mut call, &work, all, policy).await;
+            let sent = fan_out(&self.input.cluster, &mut call, &work, all, policy).await;
             let progress = work.progress.into_inner();
-            let failure = ended.err().map(|failed| failed.error);
+            let failure = sent.err().map(|failed| failed.error);
             let failed_assertion = work.failed_assertion.into_inner();
             let Some(error) = self.prewrite_error(failure, failed_assertion) else {
                 break progress;
             };
 
-            let is_late = self.deadline.is_some_and(|deadline| call.now() >= deadline);
+            let is_past_deadline = self.deadline.is_some_and(|deadline| call.now() >= deadline);
             let event = match self.point.forbid() {
                 Ok(()) => CommitEvent::PrewriteFailed(error),
                 // The caller has stopped waiting with an undetermined commit. Finish it, or its
                 // locks stay until they expire. As unattended work, it has a time limit.
-                Err(_) if is_late && !is_resend => {
+                Err(_) if is_past_deadline && !is_resend => {
                     call = call.step(budget::PREWRITE_MS).with_deadline(None);
                     is_resend = true;
                     self.point.repeat_prewrites();
@@ -89,6 +80,13 @@ impl Committer {
         }
     }
 
+    fn prewrite_policy(&self, call: &Call<'_>, modes: AllowedModes) -> FanOutPolicy {
+        let mut policy = FanOutPolicy::of_writes(&call.config().txn);
+        let is_primary_first = self.as_waiting_commit(call, modes).locks_primary_first();
+        policy.first = is_primary_first.then(|| self.input.mutations.primary());
+        policy
+    }
+
     /// Chooses the error of a round of prewrites: a retryable failure, else a failed assertion,
     /// else any other failure. See [`Prewrite::failed_assertion`] for the reason.
     fn prewrite_error(
@@ -114,8 +112,9 @@ impl Committer {
             Some(key) => {
                 let resolver = &self.input.resolver;
                 let mut call = call.step(budget::CLEANUP_MS);
-                let outcome = resolver.outcome_on(&mut call, key, self.start_ts).await;
-                outcome.unwrap_or(None)
+                let lookup = resolver.outcome_on(&mut call, key, self.start_ts).await;
+                // If the lookup fails, the outcome stays unknown.
+                lookup.unwrap_or(None)
             }
             None => None,
         };
@@ -157,7 +156,23 @@ struct Blocked {
     last: Option<TxnLock>,
 }
 
-impl Prewrite<'_> {
+impl<'a> Prewrite<'a> {
+    fn new(
+        committer: &'a Committer,
+        params: PrewriteParams,
+        modes: AllowedModes,
+        is_resend: bool,
+    ) -> Self {
+        Prewrite {
+            committer,
+            params,
+            modes,
+            is_resend,
+            progress: Mutex::new(PrewriteProgress::new(modes, is_resend)),
+            failed_assertion: Mutex::default(),
+        }
+    }
+
     /// Records the timestamps in the response to a successful prewrite, zero for none. If TiKV has
     /// fallen back to two-phase commit, this may also move the commit point to the primary.
     fn on_locked(
@@ -213,11 +228,17 @@ impl BatchWork for Prewrite<'_> {
         plant!(GroupSpansRegions => Ok(()));
         let all = self.committer.input.mutations.len();
         let has_split = batch.items.len() < all && batch.region_items != Some(all);
-        if has_split && self.committer.has_unrelated_keys && self.committer.point.forbid().is_ok() {
-            let message = "the region of a group commit has split".into();
-            return Err(Error::Restart { message });
+        if !has_split || !self.committer.has_unrelated_keys {
+            return Ok(());
         }
-        Ok(())
+        match self.committer.point.forbid() {
+            Ok(()) => {
+                let message = "the region of a group commit has split".into();
+                Err(Error::Restart { message })
+            }
+            // The transaction may be committed already, so its prewrites must go on.
+            Err(_) => Ok(()),
+        }
     }
 
     fn request(&self, batch: &Batch<Blocked>) -> kvrpcpb::PrewriteRequest {

@@ -17,15 +17,28 @@ use crate::routing::CachedRegion;
 use crate::task::until;
 use crate::txn::debug_info::report_rejected_commit;
 
+/// The result of [`Committer::commit_primary`].
+pub(super) struct PrimaryOutcome<'a> {
+    pub(super) event: CommitEvent,
+    /// The indexes of the mutations that are committed with the primary.
+    pub(super) batch: &'a [usize],
+}
+
+impl PrimaryOutcome<'_> {
+    /// The outcome of a request that is not known to have committed any key.
+    fn without_batch(event: CommitEvent) -> Self {
+        PrimaryOutcome { event, batch: &[] }
+    }
+}
+
 impl Committer {
-    /// Commits the primary's batch, which decides the transaction. Also returns the items that it
-    /// has committed.
+    /// Commits the primary's batch, which decides the transaction.
     pub(super) async fn commit_primary<'a>(
         &'a self,
         call: &Call<'_>,
         items: &'a [usize],
         commit_ts: Timestamp,
-    ) -> (CommitEvent, &'a [usize]) {
+    ) -> PrimaryOutcome<'a> {
         // The caller's deadline ends this only as long as nothing may be committed.
         let call = call.step(budget::COMMIT_PRIMARY_MS).outliving_deadline();
         let mut call = call.in_stage(TxnStage::CommitPrimary);
@@ -35,12 +48,13 @@ impl Committer {
             ..SendOptions::new(RequestKind::Write)
         };
         let io = call.io();
-        let limit = call.config().txn.commit_batch_bytes;
+        let batch_bytes = call.config().txn.commit_batch_bytes;
         let primary = self.input.mutations.primary_key();
 
+        // The outer error is that of the wait, and the inner one that of the request.
         let sent = {
             let request = |region: &CachedRegion| {
-                let batch = self.primary_batch(region, items, limit);
+                let batch = self.primary_batch(region, items, batch_bytes);
                 let mutations = self.input.mutations.items();
                 let keys = batch.iter().map(|item| mutations[*item].key.clone());
                 commit_request(keys.collect(), primary.clone(), self.start_ts, commit_ts)
@@ -49,17 +63,17 @@ impl Committer {
             let key = LookupKey::At(&primary);
             let mut sending = pin!(send_to(cluster, &mut call, key, &options, request));
             match until(io, self.deadline, Why::CallerDeadline, sending.as_mut()).await {
-                Ok(sent) => Ok(sent),
-                Err(late) => match self.point.forbid() {
-                    Ok(()) => Err(late),
+                Ok(send_result) => Ok(send_result),
+                Err(timeout) => match self.point.forbid() {
+                    Ok(()) => Err(timeout),
                     // An attempt may have committed. Its result decides what happens to the locks.
                     Err(_) => Ok(sending.await),
                 },
             }
         };
 
-        let failed = |error| (CommitEvent::PrimaryFailed(error), &[][..]);
-        let uncertain = |error| (CommitEvent::PrimaryUncertain(error), &[][..]);
+        let failed = |error| PrimaryOutcome::without_batch(CommitEvent::PrimaryFailed(error));
+        let uncertain = |error| PrimaryOutcome::without_batch(CommitEvent::PrimaryUncertain(error));
         let (region, response) = match sent {
             Ok(Ok(served)) => served,
             Ok(Err(failure)) if failure.may_be_applied => return uncertain(failure.error),
@@ -67,15 +81,16 @@ impl Committer {
             Err(Error::Closed) => return failed(Error::Closed),
             // No request is in flight. Unless one has failed, the region is being looked up.
             Err(_) => {
-                let late = call.deadline_exceeded(Why::Response, None);
-                return failed(late.or_last(|| self.input.cluster.pd.outage_cause()));
+                let timeout = call.deadline_exceeded(Why::Response, None);
+                return failed(timeout.or_last(|| self.input.cluster.pd.outage_cause()));
             }
         };
         let Some(error) = response.error else {
-            let batch = self.primary_batch(&region, items, limit);
-            return (CommitEvent::PrimaryCommitted, batch);
+            let batch = self.primary_batch(&region, items, batch_bytes);
+            let event = CommitEvent::PrimaryCommitted;
+            return PrimaryOutcome { event, batch };
         };
-        (self.on_rejection(&call, &part, commit_ts, error).await, &[])
+        PrimaryOutcome::without_batch(self.on_rejection(&call, &part, commit_ts, error).await)
     }
 
     /// Returns the event for a rejected commit of the primary. The rejection is final only if it
@@ -110,14 +125,14 @@ impl Committer {
         &'a self,
         region: &CachedRegion,
         items: &'a [usize],
-        limit: usize,
+        batch_bytes: usize,
     ) -> &'a [usize] {
         let primary = self.input.mutations.primary();
         let key = |item: usize| &self.input.mutations.items()[item].key;
         let from = items.partition_point(|item| !region.range().starts_at_or_before(key(*item)));
         let rest = &items[from..];
         let in_region = &rest[..rest.partition_point(|item| region.contains(key(*item)))];
-        let mut batches = cut(in_region, limit, |item| key(item).len());
+        let mut batches = cut(in_region, batch_bytes, |item| key(item).len());
         let batch = batches.find(|batch| batch.binary_search(&primary).is_ok());
         batch.unwrap_or(self.input.mutations.primary_alone())
     }

@@ -22,7 +22,7 @@ use crate::driver::Io;
 use crate::plant;
 use crate::task::unordered;
 use crate::txn::lock::{TxnLock, locked};
-use crate::txn::read_set::{ExpectedRange, ExpectedRow, ValidationPlan};
+use crate::txn::read_set::{ExpectedRange, ExpectedRow};
 use crate::txn::snapshot::{LockedRows, SnapshotReader, ValidationWaits, ValueRequest};
 use crate::txn::unattended::progress_timeout;
 
@@ -54,28 +54,29 @@ impl Committer {
         self.reread(call, &reader).await
     }
 
+    /// Repeats all reads of the validation with `reader`. Fails at the first difference.
     pub(super) async fn reread(&self, call: &Call<'_>, reader: &SnapshotReader) -> Result<()> {
-        let Some(ValidationPlan {
-            values,
-            versions,
-            ranges,
-        }) = self.validation.as_deref()
-        else {
+        let Some(plan) = self.validation.as_deref() else {
             return Ok(());
         };
 
-        let values = self.reread_keys(call, reader, values, ValueRequest::Value);
-        let versions = self.reread_keys(call, reader, versions, ValueRequest::CommitTs);
-        let ranges = ranges.iter().map(|it| self.reread_range(call, reader, it));
-        let at_once = concurrency(call.config(), SCAN_CONCURRENCY);
-        let ranges = unordered(ranges, at_once).try_collect::<()>();
+        let check_values = self.reread_keys(call, reader, &plan.values, ValueRequest::Value);
+        let check_versions = self.reread_keys(call, reader, &plan.versions, ValueRequest::CommitTs);
+        let scans = plan
+            .ranges
+            .iter()
+            .map(|it| self.reread_range(call, reader, it));
+        let scans_max = concurrency(call.config(), SCAN_CONCURRENCY);
+        let check_ranges = unordered(scans, scans_max).try_collect::<()>();
         if call.config().stores.max_in_flight.is_none() {
-            return try_join3(values, versions, ranges).await.map(drop);
+            return try_join3(check_values, check_versions, check_ranges)
+                .await
+                .map(drop);
         }
         // One after the other, since each may use the whole limit of requests in flight.
-        values.await?;
-        versions.await?;
-        ranges.await
+        check_values.await?;
+        check_versions.await?;
+        check_ranges.await
     }
 
     async fn reread_keys(
@@ -89,14 +90,12 @@ impl Committer {
         let found = reader
             .batch_get(&mut call.step(budget::READ_MS), &keys, wanted)
             .await?;
-        match rows
-            .iter()
-            .zip(found)
-            .find(|(row, current)| !row.matches(current.as_ref()))
-        {
-            Some((row, _)) => Err(read_changed(&self.input, row.key.clone(), Timestamp::ZERO)),
-            None => Ok(()),
+        for (row, current) in rows.iter().zip(found) {
+            if !row.matches(current.as_ref()) {
+                return Err(read_changed(&self.input, row.key.clone(), Timestamp::ZERO));
+            }
         }
+        Ok(())
     }
 
     fn reread_range<'a>(

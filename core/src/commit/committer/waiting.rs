@@ -32,7 +32,8 @@ impl Committer {
         }
     }
 
-    /// Waits until the holder of a lock has ended. An earlier retry would only give up again.
+    /// Waits until the holder of a lock has ended. If the transaction were retried earlier, its
+    /// commit would meet the same lock and give up again.
     pub(super) async fn wait_until_gone(&self, call: &Call<'_>, lock: TxnLock) -> Result<()> {
         let mut call = call.step(budget::PREWRITE_MS);
         let start_ts = self.start_ts;
@@ -71,10 +72,11 @@ impl Committer {
     ) -> Result<()> {
         let commit = self.as_waiting_commit(call, modes);
         let waits = &self.lock_waits;
-        let due = waits
-            .lock()
-            .begin_check_for_waiters(commit, lock.kind, since, call.now());
-        if let Some(interval) = due
+        let check_interval =
+            waits
+                .lock()
+                .begin_check_for_waiters(commit, lock.kind, since, call.now());
+        if let Some(interval) = check_interval
             && self.has_waiters(call, interval, since).await
         {
             waits.lock().may_be_in_cycle = true;
@@ -89,9 +91,9 @@ impl Committer {
         let waiters = &self.input.cluster.lock_waiters;
         let asks_followers = call.now() >= since + ASK_FOLLOWERS_AFTER;
         let has_waiter = async |(id, store): (u64, AskedStore)| {
-            let end = (!store.is_leader).then(|| call.now() + FOLLOWER_WAIT_MAX);
-            let exist = waiters.exist(call, (id, store.endpoint), self.start_ts, age_max);
-            until(call.io(), end, Why::Response, exist).await == Ok(true)
+            let deadline = (!store.is_leader).then(|| call.now() + FOLLOWER_WAIT_MAX);
+            let lookup = waiters.exist(call, (id, store.endpoint), self.start_ts, age_max);
+            until(call.io(), deadline, Why::Response, lookup).await == Ok(true)
         };
         let stores = self.stores_of_keys().into_iter();
         let asked = stores.filter(|(_, store)| store.is_leader || asks_followers);

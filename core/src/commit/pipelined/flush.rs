@@ -66,6 +66,7 @@ impl Flush<'_> {
                 || true,
                 drop,
             );
+            // If the heartbeats end first, the flush continues without them.
             if let Either::Left((flushed, _)) = select(flushing.as_mut(), pin!(alive)).await {
                 return Ok(flushed?);
             }
@@ -137,7 +138,8 @@ impl BatchWork for Flush<'_> {
         judge(response.errors, self.start_ts, LockConflicts::Newer)
     }
 
-    /// The rollback leaves no record on keys without a lock, so it must not overtake a request.
+    /// Fails the transaction, and returns how long to wait for the requests in flight. The rollback
+    /// leaves no record on keys without a lock, so it must not overtake one of these requests.
     fn on_failure(&self, error: &Error) -> Option<Duration> {
         self.progress.lock().fail(error.clone());
         Some(self.config.lock_ttl)

@@ -17,6 +17,6 @@ mod pipeline;
 mod plan;
 mod progress;
 
-pub(crate) use pipeline::{FlushedRead, LOCKS_IN_PIPELINE, Pipeline};
+pub(crate) use pipeline::{Flushed, FlushedRead, LOCKS_IN_PIPELINE, Pipeline};
 pub(crate) use plan::PipelineOptions;
 pub(crate) use progress::WriteTotals;

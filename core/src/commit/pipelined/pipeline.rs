@@ -11,7 +11,7 @@ use tikv_proto::kvrpcpb::{self, Op};
 
 use super::flush::Flush;
 use super::plan::{Next, PipelineOptions, next};
-use super::progress::{FlushProgress, WriteTotals, unless_rolled_back};
+use super::progress::{FlushProgress, LocalRead, WriteTotals, unless_rolled_back};
 use crate::backoff::budget;
 use crate::base::{
     Counted, Error, Instant, Key, KeyRange, Mutex, Result, Timestamp, TxnConfig, Why, boxed,
@@ -270,18 +270,15 @@ impl Pipeline {
         };
         reject_locks(&mutations)?;
 
-        let (is_first, primary, delay) = {
-            let mut progress = self.progress.lock();
-            let is_first = progress.primary.is_none();
-            let delay = progress.time.delay(self.options.write_throttle);
-            (is_first, progress.choose_primary(&mutations), delay)
-        };
+        let throttle = self.options.write_throttle;
+        let plan = self.progress.lock().plan_flush(&mutations, throttle);
         let labelled = call_options.or_source(REQUEST_SOURCE);
-        let mut call = self.prepare(io, &labelled, &mutations, delay).await?;
-        let began = io.now();
+        let mut call = self.prepare(io, &labelled, &mutations, plan.delay).await?;
+        let flush_began = io.now();
         let config = &call_options.config.txn;
         let oracle = &self.cluster.oracle;
-        check_age(oracle.txn_age(self.start_ts, self.began, began), config)?;
+        let age = oracle.txn_age(self.start_ts, self.began, flush_began);
+        check_age(age, config)?;
 
         let assertion_level = *self.assertion_level.lock();
         let work = Flush {
@@ -294,17 +291,17 @@ impl Pipeline {
             began: self.began,
             assertion_level,
             mutations: &mutations,
-            primary: self.primary_lock(primary, config),
+            primary: self.primary_lock(plan.primary, config),
             generation,
-            is_first,
+            is_first: plan.is_first,
         };
         let heartbeat_call = Call::new(io, call_options, budget::UNLIMITED).in_background();
-        let due = began + config.lock_ttl / 2;
+        let due = flush_began + config.lock_ttl / 2;
         let concurrency = self.options.flush_concurrency;
         work.run(&mut call, concurrency, &heartbeat_call, due)
             .await?;
 
-        let time = io.now() - began;
+        let time = io.now() - flush_began;
         heartbeat_call.record(&Measure::Flush {
             keys: mutations.len() as u64,
             bytes: mutations.size() as u64,
@@ -312,14 +309,28 @@ impl Pipeline {
         });
         let mut progress = self.progress.lock();
         progress.time.add(time);
-        if is_first && progress.primary.is_some() && !progress.has_ended {
-            let mut lock = work.primary;
-            let cluster = self.cluster.clone();
+        if work.is_first {
+            self.start_heartbeats(io, call_options, &mut progress, work.primary, due);
+        }
+        Ok(())
+    }
+
+    /// Starts the heartbeats after a first flush, unless the transaction has ended meanwhile.
+    fn start_heartbeats(
+        &self,
+        io: &Io<'_>,
+        call_options: &Arc<CallOptions>,
+        progress: &mut FlushProgress,
+        mut lock: PrimaryLock,
+        due: Instant,
+    ) {
+        // There is no primary if the flush has only checked keys for absence.
+        if progress.primary.is_some() && !progress.has_ended {
             lock.is_locked = true;
+            let cluster = self.cluster.clone();
             let heartbeats = Heartbeats::start(io, call_options.clone(), cluster, lock, due);
             progress.heartbeats = Some(heartbeats);
         }
-        Ok(())
     }
 
     /// The lock that the heartbeats extend, before it is written.
@@ -364,54 +375,48 @@ impl Pipeline {
         io: &Io<'_>,
         call_options: &CallOptions,
         keys: &[Key],
-        read: FlushedRead,
+        caching: FlushedRead,
     ) -> Result<Vec<Option<Bytes>>> {
-        let mut found = Vec::with_capacity(keys.len());
-        let mut unknown = Vec::new();
-        let generation = {
-            let progress = self.progress.lock();
-            progress.check()?;
-            let generation = self.generation();
-            if progress.has_ended && generation > 0 {
-                return Err(Error::TransactionEnded);
-            }
-            for key in keys {
-                let known = progress.find(key, generation)?;
-                if known.is_none() {
-                    unknown.push(key.clone());
-                }
-                found.push(known.flatten());
-            }
-            generation
-        };
-
-        if !unknown.is_empty() {
+        let local = self.read_locally(keys)?;
+        let mut writes = local.writes;
+        if !local.unknown_keys.is_empty() {
             if self.cluster.background.is_closed() {
                 return Err(Error::Closed);
             }
-            let unknown = sorted_keys(unknown);
-            let flushed = self.read_flushed(io, call_options, &unknown).await?;
-            if flushed.len() < unknown.len() {
+            let unknown_keys = sorted_keys(local.unknown_keys);
+            let pairs = self.read_flushed(io, call_options, &unknown_keys).await?;
+            if pairs.len() < unknown_keys.len() {
                 // A missing key was never written, or another transaction has removed its lock.
                 // In the second case, the primary lock was removed first.
                 self.check_primary(io, call_options).await?;
             }
-            for (key, found) in keys.iter().zip(&mut found) {
-                if let Ok(index) = flushed.binary_search_by(|(at, _)| at.cmp(key)) {
-                    let (_, value) = &flushed[index];
-                    *found = Some(value.clone());
+            for (key, write) in keys.iter().zip(&mut writes) {
+                if let Ok(index) = pairs.binary_search_by(|(other, _)| other.cmp(key)) {
+                    let (_, value) = &pairs[index];
+                    *write = Some(value.clone());
                 }
             }
         }
 
-        if read == FlushedRead::FillCache && generation > 0 {
+        if caching == FlushedRead::FillCache && local.generation > 0 {
             let mut progress = self.progress.lock();
             // A flush that has begun during the read may replace these values.
-            if self.generation() == generation && !progress.has_ended {
-                progress.fill_cache(keys, &found);
+            if self.generation() == local.generation && !progress.has_ended {
+                progress.fill_cache(keys, &writes);
             }
         }
-        Ok(found)
+        Ok(writes)
+    }
+
+    /// Finds the flushed writes that need no request. Fails if the locks are lost or handed over.
+    fn read_locally(&self, keys: &[Key]) -> Result<LocalRead> {
+        let progress = self.progress.lock();
+        progress.check()?;
+        let generation = self.generation();
+        if progress.has_ended && generation > 0 {
+            return Err(Error::TransactionEnded);
+        }
+        progress.find_all(keys, generation)
     }
 
     /// Fails if the primary lock is gone.
@@ -528,8 +533,8 @@ impl Pipeline {
         {
             let mut progress = self.progress.lock();
             // After a failed flush the removal has begun already, and is only awaited.
-            let has_ended = std::mem::replace(&mut progress.has_ended, true);
-            if (has_ended && progress.failure.is_none()) || self.generation() == 0 {
+            let had_ended = std::mem::replace(&mut progress.has_ended, true);
+            if (had_ended && progress.failure.is_none()) || self.generation() == 0 {
                 return None;
             }
             progress.stop();
@@ -661,8 +666,8 @@ impl RunningFlush {
             this.result = {
                 let flush = pin!(pipeline.flush(&io, &call_options, this.generation, &writes));
                 let abandoned = pipeline.abandoned.wait();
-                let flushed = unattended::limit_after(&io, &pipeline.cluster, abandoned, flush);
-                flushed.await.and_then(|flushed| flushed)
+                let limited = unattended::limit_after(&io, &pipeline.cluster, abandoned, flush);
+                limited.await.and_then(|flush_result| flush_result)
             };
 
             // Roll back at once: the application may be busy while others wait for the locks.
@@ -679,6 +684,17 @@ impl RunningFlush {
                 removal(io).await;
             }
         });
+    }
+}
+
+impl Drop for RunningFlush {
+    fn drop(&mut self) {
+        let mut progress = self.pipeline.progress.lock();
+        progress.flushing = None;
+        progress.waits.clear();
+        if let Err(error) = std::mem::replace(&mut self.result, Ok(())) {
+            progress.fail(error);
+        }
     }
 }
 
@@ -703,10 +719,10 @@ impl FlushRollback {
             ..Default::default()
         };
         let key = Key::from(primary.clone());
+        let lookup = LookupKey::At(&key);
         let options = SendOptions::new(RequestKind::Write);
         // If this rollback fails, a late lock expires by its TTL.
-        let key = LookupKey::At(&key);
-        let _ = send_to(&self.cluster, &mut call, key, &options, request).await;
+        let _ = send_to(&self.cluster, &mut call, lookup, &options, request).await;
     }
 }
 
@@ -717,16 +733,5 @@ impl Unlock for FlushRollback {
             let ((), result) = join(self.roll_back_primary(call.split()), removed).await;
             result
         })
-    }
-}
-
-impl Drop for RunningFlush {
-    fn drop(&mut self) {
-        let mut progress = self.pipeline.progress.lock();
-        progress.flushing = None;
-        progress.waits.clear();
-        if let Err(error) = std::mem::replace(&mut self.result, Ok(())) {
-            progress.fail(error);
-        }
     }
 }

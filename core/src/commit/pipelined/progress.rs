@@ -56,7 +56,38 @@ pub(crate) struct FlushProgress {
     pub(super) has_ended: bool,
 }
 
+/// The decisions that a flush takes before its first request.
+pub(super) struct FlushPlan {
+    /// Whether no earlier flush has chosen the primary.
+    pub(super) is_first: bool,
+    /// The key that the locks of the flush name.
+    pub(super) primary: Key,
+    /// The wait that the write throttle requires.
+    pub(super) delay: Duration,
+}
+
+/// The result of looking for flushed writes in memory.
+pub(super) struct LocalRead {
+    /// The write to each key: empty for a deletion, `None` if there is none or it is unknown.
+    pub(super) writes: Vec<Option<Bytes>>,
+    /// The keys whose writes must be read from TiKV.
+    pub(super) unknown_keys: Vec<Key>,
+    /// The number of flushes that had begun.
+    pub(super) generation: u64,
+}
+
+/// The result of looking for the flushed write to one key in memory.
+enum FlushedWrite {
+    /// This value was flushed. It is empty for a deletion.
+    Value(Bytes),
+    /// No write was flushed.
+    Absent,
+    /// A request is needed to find out.
+    Unknown,
+}
+
 impl FlushProgress {
+    /// Fails if a flush has failed, or the heartbeats have lost the primary lock.
     pub(super) fn check(&self) -> Result<()> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
@@ -77,20 +108,44 @@ impl FlushProgress {
         }
     }
 
-    /// Returns the flushed write to a key, if it is known without a request after `generation`
-    /// flushes have begun. `Some(None)`: there is none.
-    pub(super) fn find(&self, key: &Key, generation: u64) -> Result<Option<Option<Bytes>>> {
+    /// Looks for the flushed writes to `keys` in memory, after `generation` flushes have begun.
+    pub(super) fn find_all(&self, keys: &[Key], generation: u64) -> Result<LocalRead> {
+        let mut writes = Vec::with_capacity(keys.len());
+        let mut unknown_keys = Vec::new();
+        for key in keys {
+            match self.find(key, generation)? {
+                FlushedWrite::Value(value) => writes.push(Some(value)),
+                FlushedWrite::Absent => writes.push(None),
+                FlushedWrite::Unknown => {
+                    unknown_keys.push(key.clone());
+                    writes.push(None);
+                }
+            }
+        }
+        Ok(LocalRead {
+            writes,
+            unknown_keys,
+            generation,
+        })
+    }
+
+    fn find(&self, key: &Key, generation: u64) -> Result<FlushedWrite> {
         if let Some(flushing) = &self.flushing {
-            let write = flushing.get(key)?;
-            if write.is_some() || generation == 1 {
-                return Ok(Some(write));
+            match flushing.get(key)? {
+                Some(value) => return Ok(FlushedWrite::Value(value)),
+                // There is no earlier flush that could have written the key.
+                None if generation == 1 => return Ok(FlushedWrite::Absent),
+                None => {}
             }
         }
         if !self.range.as_ref().is_some_and(|range| range.contains(key)) {
-            return Ok(Some(None));
+            return Ok(FlushedWrite::Absent);
         }
-        let cached = self.cache.find(key, ValueRequest::Value);
-        Ok(cached.map(|write| write.map(|write| write.value)))
+        Ok(match self.cache.find(key, ValueRequest::Value) {
+            Some(Some(cached)) => FlushedWrite::Value(cached.value),
+            Some(None) => FlushedWrite::Absent,
+            None => FlushedWrite::Unknown,
+        })
     }
 
     pub(super) fn fill_cache(&mut self, keys: &[Key], writes: &[Option<Bytes>]) {
@@ -113,12 +168,28 @@ impl FlushProgress {
         self.waits.drain(..).for_each(|wait| wait.abort());
     }
 
+    /// Plans the flush of `mutations`, and records their primary if the transaction has none yet.
+    pub(super) fn plan_flush(&mut self, mutations: &Mutations, write_throttle: f64) -> FlushPlan {
+        // This must be read before `choose_primary`, which sets the primary.
+        let is_first = self.primary.is_none();
+        let delay = self.time.delay(write_throttle);
+        let primary = self.choose_primary(mutations);
+        FlushPlan {
+            is_first,
+            primary,
+            delay,
+        }
+    }
+
     /// Returns the key that the locks of these mutations name. The first locked key is the primary.
-    pub(super) fn choose_primary(&mut self, mutations: &Mutations) -> Key {
+    fn choose_primary(&mut self, mutations: &Mutations) -> Key {
         let first = &mutations.items()[mutations.primary()];
         // A key that is only checked for absence is not locked, and cannot be the primary.
         if self.primary.is_none() && !mutations.to_commit().is_empty() {
-            self.primary.insert(first.clone()).value = Bytes::new();
+            self.primary = Some(kvrpcpb::Mutation {
+                value: Bytes::new(),
+                ..first.clone()
+            });
         }
         self.primary.as_ref().unwrap_or(first).key.clone().into()
     }
@@ -129,6 +200,7 @@ impl FlushProgress {
         self.flushing.is_some()
     }
 
+    /// Extends [`range`](Self::range) so that it contains the keys `first` and `last`.
     pub(super) fn extend_range(&mut self, first: &[u8], last: &[u8]) {
         let mut start = Key::from(first.to_vec());
         let mut end = Key::from(last.to_vec()).next();

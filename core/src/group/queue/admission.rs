@@ -19,6 +19,7 @@ impl GroupQueue {
         };
         group.state.start(now);
         if group.origin != GroupOrigin::Queue {
+            // The group has its members from another group, and admits no new ones.
             self.remove_too_late(id, now);
         } else if self.starting == Some(id) {
             self.starting = None;
@@ -65,7 +66,8 @@ impl GroupQueue {
         if let Some(group) = self.live_group_mut(id) {
             group.keys = keys;
         }
-        // The group is full. So waiting would not give the other calls a larger group.
+        // If keys are left, the group is full, and waiting would not give their calls a larger
+        // group. So it frees its slot, and the next group starts at once.
         if !self.ready.is_empty() {
             self.slots.remove(&id);
         }
@@ -78,7 +80,7 @@ impl GroupQueue {
         let Some((group, calls)) = expected(group_and_calls, KEY_STAYS) else {
             return false;
         };
-        let size = group.members.len();
+        let size_before = group.members.len();
         while group.members.len() < GROUP_CALLS_MAX
             && let Some((&oldest, &newest)) = calls.waiting.first().zip(calls.waiting.last())
         {
@@ -89,21 +91,21 @@ impl GroupQueue {
             let Some(member) = expected(self.members.get_mut(&next), MEMBER_STAYS) else {
                 continue;
             };
-            let mut state = MemberState::TooLate;
             if member.schedule.may_commit(now) {
-                state = MemberState::Admitted;
                 member.group = Some(id);
                 group.members.insert(next);
+                member.state.change(MemberState::Admitted);
+            } else {
+                member.state.change(MemberState::TooLate);
             }
-            member.state.change(state);
         }
-        group.members.len() > size
+        group.members.len() > size_before
     }
 
     /// Removes the members that have come too close to their deadlines before a retry.
     pub(crate) fn remove_too_late(&mut self, id: GroupId, now: Instant) {
-        for late in self.select(id, |member| !member.schedule.may_commit(now)) {
-            self.set_state(late, MemberState::TooLate);
+        for member_id in self.select(id, |member| !member.schedule.may_commit(now)) {
+            self.set_state(member_id, MemberState::TooLate);
         }
     }
 

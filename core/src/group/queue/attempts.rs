@@ -33,8 +33,10 @@ impl GroupQueue {
         Vec::from_iter(keys)
     }
 
-    /// Lets the closures run on the values of `keys`. `busy` has the keys on which calls of the
-    /// client take turns.
+    /// Offers the `values` that the attempt has read for `keys` to the closures of the updates.
+    ///
+    /// `busy` has the keys on which other calls of the client take turns. A region group passes
+    /// these keys to key groups first.
     pub(crate) fn offer(
         &mut self,
         id: GroupId,
@@ -54,7 +56,7 @@ impl GroupQueue {
         }
     }
 
-    /// Is ready once all closures have run, or the group has ended.
+    /// Returns `Ready` once all closures have run, or the group has ended.
     pub(crate) fn poll_decided(&mut self, id: GroupId, waker: &Waker) -> Poll<()> {
         match self.attempt_of(id) {
             Some(attempt) if attempt.undecided.is_empty() => Poll::Ready(()),
@@ -62,7 +64,7 @@ impl GroupQueue {
         }
     }
 
-    /// Is ready once the group has ended.
+    /// Returns `Ready` once the group has ended.
     pub(crate) fn poll_ended(&mut self, id: GroupId, waker: &Waker) -> Poll<()> {
         let Some(group) = self.live_group_mut(id) else {
             return Poll::Ready(());
@@ -74,6 +76,8 @@ impl GroupQueue {
     /// Stops waiting for closures, and adds the puts and deletes. Returns the writes, or `None` if
     /// no member is left.
     pub(crate) fn seal(&mut self, id: GroupId, now: Instant) -> Option<Vec<KeyWrite>> {
+        // While a closure is running, the queue is not idle. So the members that still wait for
+        // their closures are not blamed for the delay.
         if !self.attempt_of(id)?.running.is_empty() {
             self.closure_ran_at = now;
         }
@@ -84,6 +88,8 @@ impl GroupQueue {
         Some(draft.into_writes())
     }
 
+    /// Adds the write of a put or delete to the attempt. An update whose closure has not ended is
+    /// taken out of the attempt.
     fn seal_member(&mut self, id: MemberId, now: Instant) {
         let idle = now.since(self.closure_ran_at);
         let Some(member) = self.member_mut(id) else {
@@ -94,11 +100,13 @@ impl GroupQueue {
                 let value = value.clone();
                 self.write(id, value, now);
             }
+            // So slow a closure would also delay each later group.
             (MemberState::Running(since), _) if is_long_for_closure(now.since(*since)) => {
                 self.set_state(id, MemberState::Alone);
             }
             (state, _) if state.is_undecided() => {
-                if member.misses.count(idle) {
+                member.misses.record(idle);
+                if member.misses.are_too_many() {
                     self.set_state(id, MemberState::Alone);
                 } else {
                     self.set_state(id, MemberState::Missed);
@@ -108,8 +116,10 @@ impl GroupQueue {
         }
     }
 
-    /// Records that a key group has lost to another transaction or call, and discards its attempt,
-    /// which is certainly not committed. There is no `cause` if another call had the turn.
+    /// Discards the attempt of a key group, and admits all its members to the next attempt.
+    ///
+    /// The attempt must be known not to be committed. `cause` is the error with which it failed, or
+    /// `None` if it was given up because another call of the client had the turn on its key.
     pub(crate) fn discard_attempt(&mut self, id: GroupId, cause: Option<&Error>) {
         let Some(group) = self.live_group_mut(id) else {
             return;
@@ -124,6 +134,7 @@ impl GroupQueue {
         for member in self.all_members(id) {
             self.set_state(member, MemberState::Admitted);
         }
+        // The next attempt has to wait for a turn or a lock, so updates read the key themselves.
         if cause.is_none_or(is_lock) {
             self.note_stuck(id);
         }
@@ -145,27 +156,32 @@ impl GroupQueue {
         match ended {
             Ok(_) => self.note_commit(id, now),
             Err(_) if spans_regions => self.note_split(),
+            // Another call has rolled the commit back, as `settle` does. A group that has already
+            // been restarted does not start again.
             Err(error) if is_rolled_back(error) && group.origin == GroupOrigin::Queue => {
                 return self.restart(id, GroupOrigin::RestartAfterStop);
             }
             Err(error) => self.note_conflict(error),
         }
-        for next in self.all_members(id) {
-            let Some(member) = self.member_mut(next) else {
+        for member_id in self.all_members(id) {
+            let Some(member) = self.member_mut(member_id) else {
                 continue;
             };
-            let member = EndedMember {
+            let facts = EndedMember {
                 has_written: matches!(member.state, MemberState::Written),
                 has_deadline: member.schedule.deadline.is_some(),
             };
-            match member_verdict(ended, kind, member) {
-                MemberVerdict::Return => self.set_state(next, MemberState::Done(ended.clone())),
-                MemberVerdict::Requeue => self.requeue(next),
-                MemberVerdict::Alone => self.set_state(next, MemberState::Alone),
+            match member_verdict(ended, kind, facts) {
+                MemberVerdict::Return => {
+                    self.set_state(member_id, MemberState::Done(ended.clone()));
+                }
+                MemberVerdict::Requeue => self.requeue(member_id),
+                MemberVerdict::Alone => self.set_state(member_id, MemberState::Alone),
             }
         }
     }
 
+    /// Records a commit on the keys of a group, which ends their earlier conflicts and waits.
     fn note_commit(&mut self, id: GroupId, now: Instant) {
         self.note_served();
         for key in self.keys_of_members(id) {
@@ -177,7 +193,8 @@ impl GroupQueue {
         }
     }
 
-    /// Keeps the key of a conflict or a lock out of the groups of other keys.
+    /// If the error is a write conflict or a lock, keeps its key apart from other keys for a while.
+    /// Otherwise that key would make their groups fail too.
     pub(super) fn note_conflict(&mut self, error: &Error) {
         let Some(key) = contended_key(error) else {
             return;
@@ -190,7 +207,8 @@ impl GroupQueue {
         });
     }
 
-    /// Notes that the servers have served a request of a group.
+    /// Records that the servers have responded to a group. Their earlier failures and delays then
+    /// no longer explain the timeout of a member.
     fn note_served(&mut self) {
         self.store_failure = None;
         self.slow_stage = None;

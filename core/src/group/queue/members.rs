@@ -30,6 +30,12 @@ pub(crate) enum MemberStep {
     Done(Result<Committed>),
 }
 
+/// An attempt that has the write of a member.
+struct WritingAttempt {
+    group: GroupId,
+    commit: Arc<SharedCommit>,
+}
+
 impl GroupQueue {
     /// Adds a call, which stays until it [leaves](Self::leave).
     pub(crate) fn join(&mut self, key: &Key, work: MemberWork, schedule: Schedule) -> MemberId {
@@ -126,7 +132,8 @@ impl GroupQueue {
         Some(step)
     }
 
-    /// Records the decision of a closure: a write, or none.
+    /// Records the decision of a closure. `write` is `None` if the closure leaves the key
+    /// unchanged, and `Some(None)` if it deletes the key.
     pub(crate) fn decide(&mut self, id: MemberId, write: Option<Option<Value>>, now: Instant) {
         self.closure_ran_at = now;
         let Some(member) = self.member_mut(id) else {
@@ -176,13 +183,15 @@ impl GroupQueue {
         }
         member.bytes = size_of_write(&key, value.as_ref());
         let group = expected(member.group, "only the member of a group writes");
-        let draft = group.and_then(|group| self.draft_of(group));
-        if let Some(draft) = draft
-            && draft.write(&key, value, limits.group)
-        {
+        let is_written = match group.and_then(|group| self.draft_of(group)) {
+            Some(draft) => draft.write(&key, value, limits.group),
+            None => false,
+        };
+        if is_written {
             self.set_state(id, MemberState::Written);
         } else {
-            // At the latest, the write fits in a key group, which has only one value.
+            // The group is full. After repeated failures the member gets a key group, which writes
+            // only one value and so always has room.
             self.requeue(id);
         }
     }
@@ -203,12 +212,12 @@ impl GroupQueue {
         let awaited = group_of_key.or(self.groups.values().next());
         let failure = awaited.and_then(|group| group.backoff_cause.get());
         let failure = failure.filter(|cause| !is_lock(cause));
-        let half = member.schedule.since + now.since(member.schedule.since) / 2;
+        let midpoint = member.schedule.since + now.since(member.schedule.since) / 2;
         let facts = WaitFacts {
             backoff: group_of_key.and_then(|group| group.backoff_cause.get()),
             store_failure: failure.or_else(|| self.store_failure.clone()),
             conflict: calls.conflict.clone(),
-            is_overloaded: member.group.is_none() && calls.committed_at >= Some(half),
+            is_overloaded: member.group.is_none() && calls.committed_at >= Some(midpoint),
             slow_stage: self.slow_stage,
             is_stuck: calls.is_stuck,
             stage: awaited.map(|group| group.state.stage()),
@@ -226,9 +235,10 @@ impl GroupQueue {
             return ended.clone();
         }
         let written_in = plant!(GroupTimeoutIsDefinite => None, else self.commit_with_write(id));
-        // In the same step, so that no attempt takes its write after a definite error.
+        // The member leaves under the same lock of the queue, so that no attempt takes its write
+        // after a definite error. This takes it out of its group, so `written_in` is read first.
         self.set_state(id, MemberState::Leaving);
-        if let Some((group, commit)) = written_in {
+        if let Some(WritingAttempt { group, commit }) = written_in {
             commit.withdraw(&cause)?;
             self.restart(group, GroupOrigin::RestartAfterStop);
         }
@@ -236,13 +246,14 @@ impl GroupQueue {
     }
 
     /// The group and the commit that have the write of a member.
-    fn commit_with_write(&mut self, id: MemberId) -> Option<(GroupId, Arc<SharedCommit>)> {
+    fn commit_with_write(&mut self, id: MemberId) -> Option<WritingAttempt> {
         let member = self.member_mut(id)?;
         if !matches!(member.state, MemberState::Written) {
             return None;
         }
         let group = member.group?;
-        Some((group, self.attempt_of(group)?.commit.clone()))
+        let commit = self.attempt_of(group)?.commit.clone();
+        Some(WritingAttempt { group, commit })
     }
 
     /// Removes a call. The current attempt keeps a write that it has already.

@@ -279,12 +279,16 @@ impl GroupQueue {
         else {
             return;
         };
+        // The members that have waited for the closure of this one.
         let mut behind = Vec::new();
         if let Some(attempt) = group.state.attempt_mut() {
             if member.state.is_undecided() {
                 attempt.undecided.insert(id);
-            } else if attempt.undecided.remove(&id) && attempt.undecided.is_empty() {
-                self.effects.woken.extend(group.waker.take());
+            } else {
+                let was_undecided = attempt.undecided.remove(&id);
+                if was_undecided && attempt.undecided.is_empty() {
+                    self.effects.woken.extend(group.waker.take());
+                }
             }
             if matches!(previous, MemberState::Running(_)) {
                 behind = attempt.running.remove(&member.key).unwrap_or_default();
@@ -297,11 +301,12 @@ impl GroupQueue {
         if group.members.is_empty() {
             self.remove_group(group_id);
         }
-        // Members that have left meanwhile are still in the list.
-        let waker_of = |id| self.members.get_mut(id)?.waker.take();
-        self.effects
-            .woken
-            .extend(behind.iter().filter_map(waker_of));
+        for waiter_id in &behind {
+            // Members that have left meanwhile are still in the list.
+            if let Some(waiter) = self.members.get_mut(waiter_id) {
+                self.effects.woken.extend(waiter.waker.take());
+            }
+        }
     }
 
     /// Takes a member out of the attempt of its group, and admits it to the group `to`. The group

@@ -12,6 +12,7 @@ impl GroupQueue {
     pub(super) fn note_split(&mut self) {
         self.has_split = true;
         for key in Vec::from_iter(self.ready.values().cloned()) {
+            // Even without a change, this starts a key group now that `has_split` is set.
             self.change_key(&key, |_| {});
         }
     }
