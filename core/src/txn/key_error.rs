@@ -38,7 +38,8 @@ pub(crate) enum KeyFailure {
     },
     /// A transaction was not found, and the request did not allow a rollback record.
     TxnNotFound,
-    /// An error that cannot be retried.
+    /// An error after which the request is not sent again. The application may still be able to
+    /// retry in a new transaction, as after a write conflict.
     Fatal(Error),
 }
 

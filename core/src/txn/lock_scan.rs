@@ -40,7 +40,8 @@ pub(crate) struct LockScanner {
     is_one_call: bool,
     /// The number of regions in a row that did not end a page.
     regions_passed: usize,
-    found: VecDeque<TxnLock>,
+    /// The locks that were read, but not returned yet.
+    buffered: VecDeque<TxnLock>,
 }
 
 impl LockScanner {
@@ -56,17 +57,17 @@ impl LockScanner {
             cursor: ScanCursor::new(range, false, true),
             started_before: None,
             only_async_commits: false,
-            found: VecDeque::new(),
+            buffered: VecDeque::new(),
         }
     }
 
     /// Returns the next lock, or `None` after the last. Cancel-safe.
     pub(crate) async fn next(&mut self) -> Result<Option<TxnLock>> {
         let mut before = self.started_before;
-        while self.found.is_empty() && !self.cursor.done {
+        while self.buffered.is_empty() && !self.cursor.done {
             before = Some(self.read_page(before).await?);
         }
-        Ok(self.found.pop_front())
+        Ok(self.buffered.pop_front())
     }
 
     /// Returns all remaining locks.
@@ -80,32 +81,19 @@ impl LockScanner {
     }
 
     /// Reads up to the first region that has locks, or a page of them if one call takes all. Later
-    /// responses are dropped, so that no lock is from before the call that returns it. Returns the
-    /// bound that it has used for `before`.
+    /// responses are dropped, so that no lock is from before the call that returns it.
+    ///
+    /// Reads the locks of transactions that began `before` a timestamp, which is lowered to PD's
+    /// time if it is missing or in the future. Returns the timestamp that was used.
     fn read_page(&mut self, before: Option<Timestamp>) -> BoxFuture<'_, Result<Timestamp>> {
         boxed(counted!(self.handle, "scan_locks", READ_MS, |call| {
             let cluster = &self.handle.cluster;
-            let before = match before {
-                Some(before) if cluster.oracle.has_reached(before.previous()) => before,
-                wanted => {
-                    // TiKV crashes if it is sent a timestamp that PD has not granted yet.
-                    let now = cluster.oracle.timestamp(call).await?;
-                    wanted.map_or(now, |wanted| wanted.min(now))
-                }
-            };
+            let before = granted_bound(cluster, call, before).await?;
             let max_version = before.as_u64().saturating_sub(1);
 
             self.cursor.list_ahead(cluster, call).await;
-            let count = self.regions_passed.clamp(1, self.regions_max);
-            let mut reads = FuturesOrdered::new();
-            let mut ahead = self.cursor.clone();
-            while reads.len() < count && !ahead.done {
-                let part = ahead.cached_part(cluster, call.now());
-                let read = read_region(cluster, call.split(), ahead.rest.clone(), max_version);
-                reads.push_back(read);
-                let Some(part) = part else { break };
-                ahead.advance(&part, None, false);
-            }
+            let regions = self.regions_passed.clamp(1, self.regions_max);
+            let mut reads = read_ahead(cluster, call, &self.cursor, regions, max_version);
 
             while let Some(page) = reads.next().await {
                 let page = page?;
@@ -118,11 +106,11 @@ impl LockScanner {
 
                 let has_locks = !page.locks.is_empty();
                 let is_wanted = |lock: &TxnLock| lock.use_async_commit || !self.only_async_commits;
-                let found = page.locks.into_iter().flat_map(TxnLock::expand);
-                self.found.extend(found.filter(is_wanted));
+                let locks = page.locks.into_iter().flat_map(TxnLock::expand);
+                self.buffered.extend(locks.filter(is_wanted));
 
                 let has_room =
-                    self.is_one_call && !is_full && self.found.len() < PAGE_SIZE as usize;
+                    self.is_one_call && !is_full && self.buffered.len() < PAGE_SIZE as usize;
                 if has_locks && !has_room {
                     self.regions_passed = 0;
                     break;
@@ -151,7 +139,11 @@ impl LockScanner {
     /// Returns the next locks, or `None` after the last.
     pub(crate) async fn next_page(&mut self) -> Result<Option<Vec<TxnLock>>> {
         let first = self.next().await?;
-        Ok(first.map(|first| std::iter::once(first).chain(self.found.drain(..)).collect()))
+        Ok(first.map(|first| {
+            std::iter::once(first)
+                .chain(self.buffered.drain(..))
+                .collect()
+        }))
     }
 
     /// Resolves a page of locks, and returns those that it has removed.
@@ -188,6 +180,43 @@ struct LockPage {
     resume_after: Option<Key>,
 }
 
+/// Returns the bound for the start timestamps of a scan: `wanted`, but at most PD's time. TiKV
+/// crashes if it is sent a timestamp that PD has not granted yet.
+async fn granted_bound(
+    cluster: &Cluster,
+    call: &mut Call<'_>,
+    wanted: Option<Timestamp>,
+) -> Result<Timestamp> {
+    if let Some(wanted) = wanted
+        && cluster.oracle.has_reached(wanted.previous())
+    {
+        return Ok(wanted);
+    }
+    let now = cluster.oracle.timestamp(call).await?;
+    Ok(wanted.map_or(now, |wanted| wanted.min(now)))
+}
+
+/// Returns the reads of up to `regions` regions from `cursor` on, in key order. The first region
+/// that is not cached is the last one, since its end is not known.
+fn read_ahead<'a, 'c>(
+    cluster: &'a Arc<Cluster>,
+    call: &Call<'c>,
+    cursor: &ScanCursor,
+    regions: usize,
+    max_version: u64,
+) -> FuturesOrdered<impl Future<Output = Result<LockPage>> + use<'a, 'c>> {
+    let mut reads = FuturesOrdered::new();
+    let mut ahead = cursor.clone();
+    while reads.len() < regions && !ahead.done {
+        let part = ahead.cached_part(cluster, call.now());
+        let read = read_region(cluster, call.split(), ahead.rest.clone(), max_version);
+        reads.push_back(read);
+        let Some(part) = part else { break };
+        ahead.advance(&part, None, false);
+    }
+    reads
+}
+
 /// Reads a page from the first region of a range.
 async fn read_region(
     cluster: &Arc<Cluster>,
@@ -198,8 +227,8 @@ async fn read_region(
     let call = &mut call;
     let (region, mut locks) = read_locks(cluster, call, &range, max_version, PAGE_SIZE).await?;
     // TiKV counts each transaction that shares a lock.
-    let count = locks.iter().map(|lock| lock.shared_lock_infos.len().max(1));
-    let is_full = count.sum::<usize>() >= PAGE_SIZE as usize;
+    let holders = locks.iter().map(|lock| lock.shared_lock_infos.len().max(1));
+    let is_full = holders.sum::<usize>() >= PAGE_SIZE as usize;
 
     let mut resume_after = None;
     if is_full && let Some(last) = locks.last() {
@@ -261,7 +290,8 @@ async fn read_locks(
         let (region, reply) = sent.await?;
         match reply.error.map(|error| KeyFailure::from(*error)) {
             None => return Ok((region, reply.locks)),
-            // A commit that TiKV is about to write. Later ones are above `max_version`.
+            // The lock of a commit that TiKV is about to write, which is only in memory so far. The
+            // locks of later commits are above `max_version`, so the retries end.
             Some(KeyFailure::Locked(locks)) => {
                 let cause = lock::locked(&locks);
                 call.back_off(BackoffKind::TxnLockFast, cause).await?;

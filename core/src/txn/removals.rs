@@ -90,24 +90,35 @@ impl Removals {
     ///
     /// A lock may have stayed.
     pub(crate) async fn wait(&self, call: &Call<'_>, cluster: &Cluster) -> Result<()> {
-        let earlier = self.state.lock().failures;
-        let idle = until(call.io(), call.deadline(), Why::Response, self.idle()).await;
-        let failed = idle.map_err(|error| cluster.explain(error, &self.tasks, call.now()))??;
+        let earlier_failures = self.state.lock().failures;
+        let waited = until(call.io(), call.deadline(), Why::Response, self.idle()).await;
+        let failed = match waited {
+            Ok(failed) => failed?,
+            Err(error) => return Err(cluster.explain(error, &self.tasks, call.now())),
+        };
 
-        // With a retry timeout, a removal has failed at that limit.
+        // A removal that has failed during this wait is repeated only if the call retries until its
+        // deadline. With a retry timeout, the removal has already used up that limit.
         let has_time = call.tries_until_deadline()
             && call.options().retry_timeout.is_none()
             && !call.uses_default_limits(BackoffKind::TikvRpc);
-        let is_final =
-            |it: &&FailedRemoval| it.number >= earlier && !(has_time && it.error.is_temporary());
-        if let Some(new) = failed.iter().find(is_final) {
-            return Err(new.error.clone());
+        for removal in &failed {
+            let is_new = removal.number >= earlier_failures;
+            let may_repeat = has_time && removal.error.is_temporary();
+            if is_new && !may_repeat {
+                return Err(removal.error.clone());
+            }
         }
 
-        for FailedRemoval { work, error, .. } in failed {
+        for FailedRemoval {
+            work,
+            error: first_error,
+            ..
+        } in failed
+        {
             let removed = work.unlock(call.step(budget::CLEANUP_MS)).await;
             self.record(&work, &removed);
-            removed.map_err(|late| late.or_last(|| error))?;
+            removed.map_err(|error| error.or_last(|| first_error))?;
         }
         Ok(())
     }
@@ -129,6 +140,7 @@ impl Removals {
         })
     }
 
+    /// Removes `work` from the failed removals after a success, and adds it after a failure.
     fn record(&self, work: &Arc<dyn Unlock>, result: &Result<()>) {
         let mut state = self.state.lock();
         let is_same = |it: &FailedRemoval| Arc::ptr_eq(&it.work, work);
@@ -166,6 +178,7 @@ impl PendingRemoval {
         let removals = self.removals.clone();
         let mut pending = Some(self);
         removals.tasks.add(io);
+        // The first result ends the wait of the callers. A later one only updates the record.
         let mut report = |result: &Result<()>| {
             removals.record(&work, result);
             if let Some(pending) = pending.take() {
@@ -173,7 +186,7 @@ impl PendingRemoval {
             }
         };
 
-        let removed = {
+        let limited = {
             let attempts = pin!(async {
                 let call = || Call::new(io, call_options, budget::CLEANUP_MS);
                 if !call_options.retries || call_options.retry_timeout.is_some() {
@@ -186,7 +199,8 @@ impl PendingRemoval {
             });
             unattended::limit(io, cluster, attempts).await
         };
-        let removed = removed.and_then(|removed| removed);
+        // Work that was stopped at its limit counts as failed.
+        let removed = limited.and_then(|removed| removed);
         report(&removed);
         removed
     }

@@ -21,8 +21,8 @@ use crate::telemetry::metrics::AdminMeasure;
 const OLD: Duration = Duration::from_secs(1);
 /// The maximum age of the cached safe point for reads of an old snapshot.
 const FRESH: Duration = Duration::from_secs(1);
-/// The age at which it is requested again while it is in use. Checks wait for a request only
-/// briefly, and that time has passed when the cached safe point expires.
+/// The age at which a safe point that is in use is requested again. A check waits for a request
+/// only until that is `BRIEF_PD_TIMEOUT` old, so none has to wait when the cached value expires.
 const REFRESH_AGE: Duration = FRESH.saturating_sub(BRIEF_PD_TIMEOUT);
 /// The maximum age while PD is slow or does not respond. GC waits longer than that
 /// (client-go: `gcSafePointCacheInterval`, less a margin for clocks).
@@ -50,10 +50,10 @@ pub(crate) enum CheckFor {
 /// The safe point of one client's cluster.
 #[derive(Default)]
 pub(crate) struct SafePoint {
-    known: Mutex<CachedSafePoint>,
-    /// A copy of the known safe point, which reads check without the mutex.
-    last: AtomicU64,
-    /// The time until which `last` is fresh, in nanoseconds.
+    cached: Mutex<CachedSafePoint>,
+    /// A copy of the cached safe point, which reads check without the mutex.
+    safe_point_copy: AtomicU64,
+    /// The time until which `safe_point_copy` is fresh, in nanoseconds.
     fresh_until: AtomicU64,
     /// The time at which the next request is due if the safe point is in use, in nanoseconds.
     refresh_at: AtomicU64,
@@ -63,7 +63,7 @@ pub(crate) struct SafePoint {
 #[derive(Clone, Copy, Default)]
 struct CachedSafePoint {
     safe_point: Timestamp,
-    /// The time of the request to PD.
+    /// The start of the request to PD that has returned `safe_point`.
     at: Option<Instant>,
     /// The end of the last request to PD, if it has failed or was slow.
     failed_or_slow_at: Option<Instant>,
@@ -77,8 +77,8 @@ struct CachedSafePoint {
 }
 
 impl CachedSafePoint {
-    fn is_fresh(self, now: Instant, enough: Duration) -> bool {
-        self.at.is_some_and(|at| now.since(at) <= enough)
+    fn is_fresh(self, now: Instant, max_age: Duration) -> bool {
+        self.at.is_some_and(|at| now.since(at) <= max_age)
     }
 
     /// Whether a check does not wait for PD, because the last request has failed or was slow.
@@ -136,22 +136,22 @@ impl SafePoint {
             return Ok(now + (OLD - age));
         }
         let fresh_until = Instant::from_nanos(self.fresh_until.load(Ordering::Acquire));
-        if now < fresh_until && version.as_u64() >= self.last.load(Ordering::Relaxed) {
+        if now < fresh_until && version.as_u64() >= self.safe_point_copy.load(Ordering::Relaxed) {
             return Ok(fresh_until);
         }
 
-        let mut known = *self.known.lock();
-        if !known.is_fresh(now, FRESH) {
+        let mut cached = *self.cached.lock();
+        if !cached.is_fresh(now, FRESH) {
             let is_young = purpose == CheckFor::Read && age <= AGE_WITHOUT_PD_MAX;
-            known = boxed(self.refresh(call, cluster, is_young)).await?;
+            cached = boxed(self.refresh(call, cluster, is_young)).await?;
         }
-        if is_too_old(version, known.safe_point) {
+        if is_too_old(version, cached.safe_point) {
             return Err(Error::SnapshotTooOld {
                 start_ts: version,
-                safe_point: known.safe_point,
+                safe_point: cached.safe_point,
             });
         }
-        Ok(known.at.map_or(now, |at| at + FRESH))
+        Ok(cached.at.map_or(now, |at| at + FRESH))
     }
 
     /// Loads the safe point. If PD fails or is slow, returns the cached one where that is safe.
@@ -166,38 +166,39 @@ impl SafePoint {
         is_young: bool,
     ) -> Result<CachedSafePoint> {
         let now = call.now();
-        let known = *self.known.lock();
-        let is_safe = || self.known.lock().is_fresh(call.now(), FRESH_WITHOUT_PD);
+        let cached = *self.cached.lock();
+        let is_safe = || self.cached.lock().is_fresh(call.now(), FRESH_WITHOUT_PD);
         // Callers share one brief wait for a request, and keep half of their time for other steps.
-        let brief = known.requested_at.unwrap_or(now) + BRIEF_PD_TIMEOUT;
-        let brief = call
+        let shared_end = cached.requested_at.unwrap_or(now) + BRIEF_PD_TIMEOUT;
+        let brief_end = call
             .deadline()
-            .map_or(brief, |end| brief.min(now + end.since(now) / 2));
+            .map_or(shared_end, |end| shared_end.min(now + end.since(now) / 2));
         let is_optional = is_young || is_safe();
-        if known.skips_pd(now, is_young) || (is_optional && brief <= now) {
+        if cached.skips_pd(now, is_young) || (is_optional && brief_end <= now) {
             self.refresh_if_due(call.io(), cluster);
-            return Ok(known);
+            return Ok(cached);
         }
 
         let load = self.load(call.io(), cluster);
-        let end = |is_brief| {
+        let end_of_wait = |is_brief| {
             if is_brief {
-                Some(brief)
+                Some(brief_end)
             } else {
                 call.deadline()
             }
         };
-        let loaded = until(call.io(), end(is_optional), WAITING_FOR_PD, load).await;
-        self.known.lock().has_waited = true;
-        if !matches!(loaded, Ok(Ok(()))) && !is_safe() {
-            // Another caller may have sent the request long ago.
-            let call = call.split().with_deadline(end(is_young));
+        let waited = until(call.io(), end_of_wait(is_optional), WAITING_FOR_PD, load).await;
+        self.cached.lock().has_waited = true;
+        let is_loaded = matches!(waited, Ok(Ok(())));
+        if !is_loaded && !is_safe() {
+            // Another caller may have sent the failed request long ago, so this one tries again.
+            let call = call.split().with_deadline(end_of_wait(is_young));
             match self.load_with_retries(&call, cluster).await {
                 Err(error) if is_young && error.is_temporary() => {}
-                loaded => loaded.map_err(|error| error.or_last(|| cluster.pd.outage_cause()))?,
+                result => result.map_err(|error| error.or_last(|| cluster.pd.outage_cause()))?,
             }
         }
-        Ok(*self.known.lock())
+        Ok(*self.cached.lock())
     }
 
     /// Loads the safe point, and retries long enough to cover a PD leader election.
@@ -236,42 +237,42 @@ impl SafePoint {
     /// Requests the safe point from PD once, and caches the result.
     async fn request(&self, io: &Io<'_>, cluster: &Cluster) -> Result<()> {
         let at = io.now();
-        self.known.lock().on_request(at);
+        self.cached.lock().on_request(at);
         self.refresh_at
             .store((at + REFRESH_AGE).as_nanos(), Ordering::Relaxed);
 
         let mut options = CallOptions::clone(&cluster.call_options);
         let timeout = options.config.pd.timeout;
-        if self.known.lock().was_overdue && !cluster.pd.is_lost() {
+        if self.cached.lock().was_overdue && !cluster.pd.is_lost() {
             Arc::make_mut(&mut options.config).pd.timeout = timeout.saturating_mul(OVERDUE_FACTOR);
         }
         let mut call = Call::new(io, &options, budget::UNLIMITED);
-        let loaded = cluster.pd.gc_state_once(&mut call).await;
+        let gc_state = cluster.pd.gc_state_once(&mut call).await;
         call.note(AdminMeasure::SafePointLoad {
-            is_ok: loaded.is_ok(),
+            is_ok: gc_state.is_ok(),
             is_compatible: cluster.pd.lacks_gc_state(),
         });
 
-        let mut known = self.known.lock();
+        let mut cached = self.cached.lock();
         let is_slow = io.now().since(at) > BRIEF_PD_TIMEOUT;
-        known.failed_or_slow_at = (loaded.is_err() || is_slow).then(|| io.now());
-        known.was_overdue = io.now().since(at) >= timeout;
-        known.requested_at = None;
-        let loaded = loaded?.txn_safe_point;
+        cached.failed_or_slow_at = (gc_state.is_err() || is_slow).then(|| io.now());
+        cached.was_overdue = io.now().since(at) >= timeout;
+        cached.requested_at = None;
+        let loaded = gc_state?.txn_safe_point;
 
-        // On PD 8.5 a collector can overwrite a higher value for a moment. But one in the
-        // future was a mistake, and must not outlast its correction.
-        let is_in_future = cluster.oracle.age_of(known.safe_point, at).is_zero();
-        known.safe_point = if is_in_future {
+        // On PD 8.5 a collector can overwrite a higher safe point for a moment, so the higher one
+        // is kept. But a safe point in the future was a mistake, and PD's correction replaces it.
+        let is_in_future = cluster.oracle.age_of(cached.safe_point, at).is_zero();
+        cached.safe_point = if is_in_future {
             loaded
         } else {
-            loaded.max(known.safe_point)
+            loaded.max(cached.safe_point)
         };
-        known.at = Some(at);
+        cached.at = Some(at);
 
-        // `last` is stored first: a check that sees the new `fresh_until` must see it too.
-        self.last
-            .store(known.safe_point.as_u64(), Ordering::Relaxed);
+        // The copy is stored first: a check that sees the new `fresh_until` must see it too.
+        self.safe_point_copy
+            .store(cached.safe_point.as_u64(), Ordering::Relaxed);
         self.fresh_until
             .store((at + FRESH).as_nanos(), Ordering::Release);
         Ok(())

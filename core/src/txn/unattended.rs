@@ -102,10 +102,11 @@ fn watched_progress<'a>(io: &'a Io<'_>) -> Option<&'a TaskProgress> {
 async fn watch(io: &Io<'_>, cluster: &Cluster, progress: &TaskProgress) -> Error {
     let config = &cluster.call_options.config;
     progress.advance(io.now());
-    let mut next = io.now() + STALL;
-    let mut stall = None;
+    let mut next_check = io.now() + STALL;
+    // Set while this task counts towards `txn.max_stalled_tasks`.
+    let mut stall_permit = None;
     loop {
-        let slept = until(io, Some(next), Why::Response, pending::<()>()).await;
+        let slept = until(io, Some(next_check), Why::Response, pending::<()>()).await;
         if matches!(slept, Err(Error::Closed)) {
             // The requests of the work fail, too.
             return pending().await;
@@ -113,7 +114,7 @@ async fn watch(io: &Io<'_>, cluster: &Cluster, progress: &TaskProgress) -> Error
 
         let now = io.now();
         let state = progress.state();
-        let progress_timeout = if state.has_slow_requests {
+        let timeout = if state.has_slow_requests {
             progress_timeout(config).max(config.requests.timeout.saturating_add(STALL))
         } else {
             progress_timeout(config)
@@ -131,26 +132,28 @@ async fn watch(io: &Io<'_>, cluster: &Cluster, progress: &TaskProgress) -> Error
 
         let idle = now.since(state.advanced_at);
         let has_caller = state.caller.strong_count() > 0;
-        let may_continue = match judge(idle, silence, has_caller, progress_timeout) {
+        let may_continue = match judge(idle, silence, has_caller, timeout) {
             StallVerdict::Running => {
-                stall = None;
+                stall_permit = None;
                 true
             }
             StallVerdict::Stalled => {
-                stall = stall.or_else(|| cluster.background.stall());
-                stall.is_some()
+                if stall_permit.is_none() {
+                    stall_permit = cluster.background.stall();
+                }
+                stall_permit.is_some()
             }
             StallVerdict::Expired => false,
         };
 
         if !may_continue {
             cluster.background.on_stopped();
-            let last = quietest.map(|store| store.timeout_error());
-            let last = last.or(state.last_cause.map(|cause| *cause));
-            let exceeded = DeadlineExceeded::new(Why::Response, 0, last);
+            let store_timeout = quietest.map(|store| store.timeout_error());
+            let cause = store_timeout.or(state.last_cause.map(|cause| *cause));
+            let exceeded = DeadlineExceeded::new(Why::Response, 0, cause);
             return Error::DeadlineExceeded(Box::new(exceeded));
         }
-        next = Instant::min(now + STALL, state.advanced_at + progress_timeout);
+        next_check = Instant::min(now + STALL, state.advanced_at + timeout);
     }
 }
 

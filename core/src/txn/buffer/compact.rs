@@ -16,9 +16,9 @@ impl MemBuffer {
     /// Frees replaced values if they are at least a quarter of the log.
     #[cold]
     pub(super) fn compact_if_wasteful(&mut self) {
-        let (is_needed, unneeded_bytes) = needed_records(&self.log, &self.boundaries());
-        if unneeded_bytes >= self.log.used() / 4 {
-            self.keep_records(&is_needed);
+        let records = needed_records(&self.log, &self.boundaries());
+        if records.unneeded_bytes >= self.log.used() / 4 {
+            self.keep_records(&records.is_needed);
         }
         self.compact_at = self.log.used().saturating_mul(2).saturating_add(GROWTH_MIN);
     }
@@ -26,8 +26,8 @@ impl MemBuffer {
     /// Frees all values that no stage or checkpoint needs.
     #[cfg(test)]
     pub(super) fn compact(&mut self) {
-        let (is_needed, _) = needed_records(&self.log, &self.boundaries());
-        self.keep_records(&is_needed);
+        let records = needed_records(&self.log, &self.boundaries());
+        self.keep_records(&records.is_needed);
     }
 
     fn boundaries(&self) -> Vec<RecordIndex> {
@@ -45,13 +45,13 @@ impl MemBuffer {
         let old = std::mem::take(&mut self.log);
         // For each old record, the new position of its key's last needed record up to it.
         let mut moved: Vec<RecordIndex> = Vec::with_capacity(is_needed.len());
-        for (at, is_needed) in (0..).zip(is_needed) {
+        for (at, is_kept) in (0..).zip(is_needed) {
             let record = old.record(at);
             let mut head = match record.prev {
                 NO_RECORD => NO_RECORD,
                 prev => moved[prev as usize],
             };
-            if *is_needed {
+            if *is_kept {
                 head = self.log.push(head, record.entry, old.input(at));
                 self.table.slot_mut(record.entry).head = head;
             }
@@ -67,8 +67,16 @@ impl MemBuffer {
     }
 }
 
-/// Returns for each record whether it is needed, and the bytes of the others. `boundaries` ascend.
-fn needed_records(log: &ValueLog, boundaries: &[RecordIndex]) -> (Vec<bool>, usize) {
+/// The records of a log that a compaction keeps.
+struct NeededRecords {
+    /// For each record, whether it is needed.
+    is_needed: Vec<bool>,
+    /// The size of the other records, with their values.
+    unneeded_bytes: usize,
+}
+
+/// Finds the last record of each key between any two of the ascending `boundaries`.
+fn needed_records(log: &ValueLog, boundaries: &[RecordIndex]) -> NeededRecords {
     let mut is_needed = vec![true; log.end() as usize];
     let mut unneeded_bytes = 0;
     let mut boundaries = boundaries.iter().peekable();
@@ -83,7 +91,10 @@ fn needed_records(log: &ValueLog, boundaries: &[RecordIndex]) -> (Vec<bool>, usi
             unneeded_bytes += log.used_at(replaced);
         }
     }
-    (is_needed, unneeded_bytes)
+    NeededRecords {
+        is_needed,
+        unneeded_bytes,
+    }
 }
 
 #[cfg(test)]
@@ -105,7 +116,10 @@ mod tests {
             (&[4], "-+-++"),
             (&[1, 3], "+++++"),
         ] {
-            let (is_needed, bytes) = needed_records(&buffer.log, boundaries);
+            let NeededRecords {
+                is_needed,
+                unneeded_bytes: bytes,
+            } = needed_records(&buffer.log, boundaries);
             let found = is_needed.iter().map(|is| if *is { '+' } else { '-' });
             assert_eq!(found.collect::<String>(), expected, "{boundaries:?}");
             assert_eq!(bytes, expected.matches('-').count() * buffer.log.used_at(0));

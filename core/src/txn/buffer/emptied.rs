@@ -15,11 +15,13 @@ pub(super) struct EmptiedRanges {
 }
 
 impl EmptiedRanges {
+    /// Adds a range, merged with those that it touches. With `only_extends`, a range that touches
+    /// none is ignored.
     fn add(&mut self, range: &KeyRange, only_extends: bool) {
         if range.is_empty() || (only_extends && !self.ranges.iter().any(|it| touch(it, range))) {
             return;
         }
-        // A key of a page would keep the whole response in memory.
+        // The bounds are copied: they may be slices of a response, and would keep it in memory.
         let copy = |key: &Key| Key::from(&key[..]);
         let mut start = copy(range.start());
         let mut end = range.end().map(copy);
@@ -66,20 +68,21 @@ impl MemBuffer {
     /// Records that a scan at `version` has found no row in `range`. A range without writes is
     /// only kept if it extends another.
     pub(crate) fn add_emptied(&mut self, version: Timestamp, range: &KeyRange, has_writes: bool) {
-        self.emptied.take_if(|known| known.version != version);
+        // The ranges of another version say nothing about this one.
+        self.emptied.take_if(|emptied| emptied.version != version);
         if has_writes && !range.is_empty() && self.emptied.is_none() {
             let ranges = Vec::new();
             self.emptied = Some(Box::new(EmptiedRanges { version, ranges }));
         }
-        if let Some(known) = &mut self.emptied {
-            known.add(range, !has_writes);
+        if let Some(emptied) = &mut self.emptied {
+            emptied.add(range, !has_writes);
         }
     }
 
     /// The ranges in which a scan at `version` would find no row.
     pub(crate) fn emptied(&self, version: Timestamp) -> &[KeyRange] {
-        let known = self.emptied.as_ref().filter(|it| it.version == version);
-        known.map_or(&[], |known| &known.ranges)
+        let emptied = self.emptied.as_ref().filter(|it| it.version == version);
+        emptied.map_or(&[], |emptied| &emptied.ranges)
     }
 }
 

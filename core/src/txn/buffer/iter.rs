@@ -27,15 +27,15 @@ impl MemBuffer {
         self.iter_entries(&range.into(), true)
     }
 
-    fn iter_entries(&self, range: &KeyRange, flags_only: bool) -> Iter<'_> {
+    fn iter_entries(&self, range: &KeyRange, includes_flag_only_keys: bool) -> Iter<'_> {
         Iter {
             buffer: self,
-            range: if flags_only {
+            range: if includes_flag_only_keys {
                 self.index.range(&self.table, range)
             } else {
                 self.index.range_of_values(&self.table, range)
             },
-            flags_only,
+            includes_flag_only_keys,
         }
     }
 
@@ -244,14 +244,15 @@ impl Handle {
 pub struct Iter<'a> {
     buffer: &'a MemBuffer,
     range: Range<'a>,
-    flags_only: bool,
+    /// Whether the keys that have only flags are returned too.
+    includes_flag_only_keys: bool,
 }
 
 impl<'a> Iter<'a> {
     fn visible_entry(&self, id: EntryId) -> Option<Entry<'a>> {
         let slot = self.buffer.table.slot(id);
-        let shown = slot.head().is_some() || (self.flags_only && !slot.is_dead());
-        shown.then_some(Entry {
+        let is_visible = slot.head().is_some() || (self.includes_flag_only_keys && !slot.is_dead());
+        is_visible.then_some(Entry {
             buffer: self.buffer,
             id,
         })

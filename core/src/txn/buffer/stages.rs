@@ -70,13 +70,14 @@ impl MemBuffer {
             return Ok(());
         }
         let depth = self.stages.len();
-        let Some(start) = self.stages.pop_if(|_| stage.depth() == depth) else {
+        if stage.depth() != depth {
             return Err(not_innermost("release", stage, depth));
-        };
+        }
+        let start = self.stages.pop();
         self.write_seq += 1;
         if self.stages.is_empty() {
             self.snapshot_seq += 1;
-            self.dirty |= self.log.end() != start;
+            self.dirty |= start != Some(self.log.end());
         }
         Ok(())
     }
@@ -84,7 +85,8 @@ impl MemBuffer {
     /// Closes the innermost stage and undoes its writes (client-go: `Cleanup`).
     ///
     /// A stage that is closed already is ignored; one that has open stages inside fails with
-    /// [`Error::InvalidArgument`].
+    /// [`Error::InvalidArgument`]. So does any open stage once the transaction has returned a
+    /// commit token. Fails with [`Error::TransactionEnded`] once the transaction has ended.
     pub fn cleanup(&mut self, stage: StageHandle) -> Result<()> {
         let depth = self.stages.len();
         if stage == StageHandle::NONE || stage.depth() > depth {
@@ -131,7 +133,9 @@ impl MemBuffer {
     /// checkpoint may be reverted to again.
     ///
     /// Fails with [`Error::InvalidArgument`] if the buffer was reverted to an earlier state
-    /// since, or if the checkpoint lies before the beginning of an open stage.
+    /// since, if the checkpoint lies before the beginning of an open stage, or once the transaction
+    /// has returned a commit token. Fails with [`Error::TransactionEnded`] once the transaction has
+    /// ended or the values are discarded.
     pub fn revert_to(&mut self, checkpoint: Checkpoint) -> Result<()> {
         self.check_open()?;
         let found = self
@@ -232,6 +236,7 @@ impl MemBuffer {
         stage.max(checkpoint).max(self.log.sealed())
     }
 
+    /// Undoes the records from `position` on, and drops the checkpoints after it.
     fn undo_to(&mut self, position: RecordIndex) {
         if self.log.is_discarded() {
             return;
@@ -265,8 +270,10 @@ impl MemBuffer {
         }
 
         self.index.on_values_undone(&self.table, &without_value);
-        let is_undone = |newest: &mut LiveCheckpoint| newest.position > position;
-        while self.checkpoints.pop_if(is_undone).is_some() {}
+        let kept = self
+            .checkpoints
+            .partition_point(|live| live.position <= position);
+        self.checkpoints.truncate(kept);
     }
 }
 

@@ -129,7 +129,8 @@ impl MemBuffer {
     /// # Errors
     ///
     /// Nothing is stored after [`Error::EmptyValue`], [`Error::KeyTooLarge`],
-    /// [`Error::EntryTooLarge`] and [`Error::TransactionEnded`].
+    /// [`Error::EntryTooLarge`], [`Error::TransactionEnded`], and the [`Error::InvalidArgument`] of
+    /// a transaction that has returned a commit token.
     /// After [`Error::TransactionTooLarge`] the write **is** stored: the caller undoes it with
     /// the stage it belongs to. [`MemBuffer::try_put`] checks before it writes.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
@@ -274,14 +275,14 @@ impl MemBuffer {
             self.len += 1;
             self.size += slot.key_len();
         }
-        let before = match change {
+        let old_flags = match change {
             // A write clears this flag, unless `ops` set it again.
             EntryChange::Value(_) | EntryChange::Deletion => slot
                 .flags()
                 .without(KeyFlags::NEED_CONSTRAINT_CHECK_IN_PREWRITE),
             EntryChange::FlagsOnly => slot.flags(),
         };
-        let flags = before.apply(ops);
+        let flags = old_flags.apply(ops);
         slot.set_flags(flags);
         if !flags.persistent().is_empty() {
             self.dirty = true;
@@ -342,7 +343,8 @@ impl MemBuffer {
             }
         }
 
-        // Numbers of entries and records are 32 bits wide. Half of them are left for a batch.
+        // Entries and records have 32-bit numbers. Half of the numbers stay in reserve, since all
+        // writes of a batch are checked before the first one is stored.
         let used_numbers = self.table.len().max(self.log.end() as usize);
         if used_numbers >= u32::MAX as usize / 2 {
             return Err(Error::TransactionTooLarge {
@@ -363,9 +365,9 @@ impl MemBuffer {
             return Ok(());
         }
         // Of several writes of a key, the last one counts.
-        let last = writes.collect::<BTreeMap<_, _>>();
+        let last_writes = writes.collect::<BTreeMap<_, _>>();
         let mut size = self.size;
-        for (key, len) in last {
+        for (key, len) in last_writes {
             let old_size = self.entry(key).map_or(0, |it| key.len() + it.value_len());
             size = size - old_size + key.len() + len;
         }

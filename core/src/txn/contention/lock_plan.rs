@@ -23,17 +23,19 @@ pub(crate) struct LockPlan {
 }
 
 impl LockPlan {
-    /// `keys` are sorted. Without a `busy` one among them, the call waits for each.
+    /// Plans the locks of the sorted `keys`. If `busy` is not among them, the call waits for each.
     pub(crate) fn new(keys: &[Key], busy: Option<&Key>) -> Self {
         let busy = busy.filter(|key| keys.binary_search(key).is_ok());
         let waits_for_all = busy.is_none();
         let first = busy.or(keys.first());
         let others = keys.iter().filter(|key| Some(*key) != first);
-        let mut keys = first.into_iter().chain(others).cloned();
-        // TiKV keeps a request's position in its queue only if it has one key.
-        let single = if waits_for_all { SINGLE_LOCKS_MAX } else { 1 };
-        let mut steps = Vec::from_iter(keys.by_ref().take(single).map(|key| vec![key]));
-        let rest = Vec::from_iter(keys);
+        let mut ordered = first.into_iter().chain(others).cloned();
+
+        // TiKV keeps a request's position in its queue only if the request has one key. So the keys
+        // that the call waits for get a step each, up to a limit. The rest share the last step.
+        let single_steps = if waits_for_all { SINGLE_LOCKS_MAX } else { 1 };
+        let mut steps = Vec::from_iter(ordered.by_ref().take(single_steps).map(|key| vec![key]));
+        let rest = Vec::from_iter(ordered);
         if !rest.is_empty() {
             steps.push(rest);
         }

@@ -252,11 +252,12 @@ impl Retries {
         }
         let has_used = |divisor| now >= self.schedule.since + self.schedule.timeout() / divisor;
         let has_lost_for_long = |first_loss| now >= first_loss + BLIND_TIME_LOST_MAX;
-        self.locks_met >= BLIND_LOSSES_MAX
-            || (self.locks_met > 0 && has_used(BLIND_LOCKED_DIVISOR))
-            || (self.losses >= BLIND_LOSSES_MAX && has_used(BLIND_CONFLICTS_DIVISOR))
-            || self.first_loss.is_some_and(has_lost_for_long)
-            || self.losses >= BLIND_ATTEMPTS_MAX - BLIND_LOCKING_ATTEMPTS
+        let loses_to_locks = self.locks_met >= BLIND_LOSSES_MAX
+            || (self.locks_met > 0 && has_used(BLIND_LOCKED_DIVISOR));
+        let keeps_losing = (self.losses >= BLIND_LOSSES_MAX && has_used(BLIND_CONFLICTS_DIVISOR))
+            || self.first_loss.is_some_and(has_lost_for_long);
+        let has_few_attempts_left = self.losses >= BLIND_ATTEMPTS_MAX - BLIND_LOCKING_ATTEMPTS;
+        loses_to_locks || keeps_losing || has_few_attempts_left
     }
 
     /// The longest time for which the call's turn or its locks make others wait. An attempt that
@@ -286,7 +287,7 @@ impl Retries {
         took: Duration,
         now: Instant,
     ) -> BackoffWindow {
-        let Some(length) = self.window(last, loss, took, now) else {
+        let Some(length) = self.backoff_length(last, loss, took, now) else {
             return BackoffWindow::default();
         };
         // A racing call does not sleep past the time from which it would lock.
@@ -299,7 +300,7 @@ impl Retries {
     }
 
     /// The longest backoff; `None` if the next attempt waits in a queue instead.
-    fn window(
+    fn backoff_length(
         &self,
         last: Approach,
         loss: LossReason,
@@ -313,21 +314,24 @@ impl Retries {
             self.curve_before(next, loss)?
         };
         let base = took.clamp(BACKOFF_BASE_MIN, BACKOFF_BASE_MAX);
-        let window = curve.length(base, self.losses);
+        let length = curve.length(base, self.losses).min(BACKOFF_MAX);
 
-        let left = self.schedule.time_left(now);
-        // A run that does not fit has probably waited for a lock, and the next one will be shorter.
-        let room = left.checked_sub(self.schedule.run()).unwrap_or(left);
-        Some(window.min(BACKOFF_MAX).min(room / 2).max(BACKOFF_BASE_MIN))
+        // The backoff takes at most half of the time that the next run does not need. A run that
+        // does not fit has probably waited for a lock, and the next one will be shorter.
+        let time_left = self.schedule.time_left(now);
+        let spare = time_left
+            .checked_sub(self.schedule.run())
+            .unwrap_or(time_left);
+        Some(length.min(spare / 2).max(BACKOFF_BASE_MIN))
     }
 
     /// The curve after the loss of an attempt that locks; `None` for no backoff.
     fn curve_after_locks(&self, loss: LossReason, next: Approach) -> Option<BackoffCurve> {
         let has_lost_twice = plant!(LockAgainAtOnce => false, else self.locking_losses > 1);
         match loss {
-            // The wait in TiKV can't replace the backoff again, since there may be no such wait:
-            // the call's own limit may be zero, and TiKV does not wait for the last millisecond of
-            // a limit.
+            // After repeated losses, a wait in TiKV no longer replaces the backoff, since there may
+            // be no such wait: the call's lock timeout may be zero, and TiKV does not wait for the
+            // last millisecond of a timeout.
             LossReason::Locked | LossReason::Stalled if has_lost_twice => Some(BackoffCurve::Slow),
             // Locks have not ended the losses, so a steep curve would starve the call.
             LossReason::Conflict => Some(BackoffCurve::Slow),

@@ -12,13 +12,16 @@ use std::time::Duration;
 pub(super) const OLD_AGE: Duration = Duration::from_secs(1);
 /// The share of its timeout after which a call is old. The rest is needed for the wait in TiKV.
 pub(super) const OLD_DIVISOR: u32 = 4;
-/// The share of its spare time with which a call is late. It would probably time out in its turn.
+/// A call is late once only this share of its spare time is left (see `schedule`). It would
+/// probably time out in its turn.
 pub(super) const LATE_DIVISOR: u32 = 4;
-/// The share with which it leaves TiKV's queue, which would still grant it the lock.
+/// A call leaves TiKV's lock queue once only this share of its spare time is left. TiKV ignores
+/// the deadline, and would still grant the lock.
 pub(super) const END_OF_LOCK_WAIT_DIVISOR: u32 = 6;
-/// The share in which it sends no commit, since that would probably be undetermined.
+/// A call sends no commit once only this share of its spare time is left, since the commit would
+/// probably be undetermined.
 pub(super) const NO_COMMIT_DIVISOR: u32 = 10;
-/// Longer timeouts get the margins of this one, since a commit takes no longer for them.
+/// The maximum spare time. A longer timeout needs no larger margins: its commit is no slower.
 pub(super) const SPARE_MAX: Duration = Duration::from_secs(10);
 /// The share of its time that is kept for a pessimistic closure, whose duration is not known yet.
 pub(super) const UNKNOWN_RUN_DIVISOR: u32 = 5;
@@ -31,7 +34,7 @@ pub(crate) const HOLD_MIN: Duration = Duration::from_millis(500);
 /// The longest hold. It is shorter than the time for which a write without a timeout waits for a
 /// lock.
 pub(super) const HOLD_MAX: Duration = Duration::from_secs(60);
-/// The interval at which a call renews its turn while it waits for a lock: twice in the least hold.
+/// The interval at which a call renews its turn while it waits for a lock: half of `HOLD_MIN`.
 pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
 /// The share of its wait so far after which a call checks the hold of the current turn again. With
 /// a constant interval, the timers of a long queue would be quadratic.
@@ -54,7 +57,7 @@ pub(crate) const TURN_KEYS_MAX: usize = 16;
 /// The most blocked calls that are overtaken. Without a limit, a long queue would be quadratic.
 pub(super) const OVERTAKEN_MAX: usize = 32;
 /// The most times that a call leaves the queue of a range to run beside the others. Without a
-/// limit, the runs of a crowd could be quadratic.
+/// limit, the number of runs could be quadratic in the number of calls.
 pub(super) const EARLY_RUNS_MAX: u32 = 3;
 
 // Backoffs.
@@ -76,14 +79,15 @@ pub(super) const BACKOFF_GROWTH: u32 = 3;
 pub(super) const SLOW_CONSTANT_BACKOFFS: u32 = 7;
 /// The most time by which a slowly growing backoff is scaled. Its attempts include waits for locks.
 pub(super) const SLOW_BASE_MAX: Duration = Duration::from_millis(20);
-/// The most times that it doubles, at every second loss. It then stays near a second.
+/// The most times that a slowly growing backoff doubles. It then stays near a second.
 pub(super) const SLOW_DOUBLINGS_MAX: u32 = 6;
 
 // Blind writes.
 
 /// The losses from which a blind write may be starving. Fewer happen by chance.
 pub(super) const BLIND_LOSSES_MAX: u32 = 4;
-/// The most times its base to which its backoff grows. It holds a share of the turn meanwhile.
+/// The maximum backoff of a blind write, as a multiple of its base. It is small, since the write
+/// holds a share of the turn meanwhile.
 pub(super) const BLIND_BACKOFF_FACTOR_MAX: u32 = 4;
 /// The share of its timeout after which one loss to a lock counts as starvation. A blind write
 /// never gets a key for which others wait in TiKV.

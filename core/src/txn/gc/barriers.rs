@@ -47,6 +47,12 @@ struct Renewal {
     has_guard: bool,
 }
 
+/// The timestamp and the time to live of a [guard](guard_name).
+struct Guard {
+    at: Timestamp,
+    ttl: Duration,
+}
+
 /// The name of a second barrier that stays at `at` while the first one is moved forward. A move
 /// that fails may be executed anyway, even after the request that undoes it; and PD 8.5 may refuse
 /// to undo it.
@@ -96,26 +102,27 @@ impl Barriers {
     }
 
     /// Records that a barrier is about to be set at the end of `unprotected`. If it is in that
-    /// range now, returns the timestamp and time to live of its guard.
-    fn begin_move(
-        &self,
-        name: &str,
-        unprotected: Range<Timestamp>,
-    ) -> Option<(Timestamp, Duration)> {
+    /// range now, returns its guard, which the caller has to set.
+    fn begin_move(&self, name: &str, unprotected: Range<Timestamp>) -> Option<Guard> {
         let mut renewals = self.renewals.lock();
         let earlier = renewals
             .get_mut(name)
             .filter(|it| unprotected.contains(&it.at))?;
         earlier.has_guard = true;
-        Some((earlier.at, earlier.ttl))
+        Some(Guard {
+            at: earlier.at,
+            ttl: earlier.ttl,
+        })
     }
 
-    /// Whether the barrier of this name had a guard, which the caller has to remove.
+    /// Clears the record of a barrier's guard. Returns whether it had one, which the caller has to
+    /// remove from PD.
     fn take_guard(&self, name: &str) -> bool {
         let mut renewals = self.renewals.lock();
-        renewals
-            .get_mut(name)
-            .is_some_and(|it| std::mem::take(&mut it.has_guard))
+        match renewals.get_mut(name) {
+            Some(renewal) => std::mem::take(&mut renewal.has_guard),
+            None => false,
+        }
     }
 }
 
@@ -149,16 +156,19 @@ impl Collector {
             });
         }
 
-        if self.owner == BarrierOwner::Application
-            && let Some((from, ttl)) = self.barriers.begin_move(name, safe_point..at)
-        {
+        let guard = match self.owner {
+            BarrierOwner::Application => self.barriers.begin_move(name, safe_point..at),
+            BarrierOwner::NewFeed | BarrierOwner::RunningFeed => None,
+        };
+        if let Some(guard) = guard {
+            let name_of_guard = guard_name(name, guard.at);
             match pd
-                .set_gc_barrier(&mut call, &guard_name(name, from), from, stored_ttl(ttl))
+                .set_gc_barrier(&mut call, &name_of_guard, guard.at, stored_ttl(guard.ttl))
                 .await
             {
                 // The earlier barrier is lost already.
                 Err(Error::SnapshotTooOld { .. }) => {}
-                set => set?,
+                result => result?,
             }
         }
         pd.set_gc_barrier(&mut call, name, at, stored_ttl(ttl))
@@ -176,7 +186,8 @@ impl Collector {
         let permit = self.barriers.key_queues.enter(name.into());
         permit.wait().await;
         self.store_barrier(name, at, ttl).await?;
-        if self.barriers.take_guard(name) {
+        let had_guard = self.barriers.take_guard(name);
+        if had_guard {
             // If it fails, the guard expires.
             let _ = self.delete_barrier(&guard_name(name, at)).await;
         }
@@ -207,13 +218,13 @@ impl Collector {
         }
     }
 
-    /// Ends the renewals of a barrier, and removes it unless it is left. Does nothing if another
-    /// one has replaced it.
+    /// Ends the renewals of a barrier, and removes it from PD unless it `stays_in_pd` until it
+    /// expires. Does nothing if another barrier has replaced it.
     pub(crate) async fn end_barrier(
         &self,
         name: &str,
         renewals: &AbortHandle,
-        is_left: bool,
+        stays_in_pd: bool,
     ) -> Result<()> {
         let permit = self.barriers.key_queues.enter(name.into());
         permit.wait().await;
@@ -222,7 +233,7 @@ impl Collector {
         }
         renewals.abort();
         let ended = self.barriers.renewals.lock().remove(name);
-        if is_left {
+        if stays_in_pd {
             return Ok(());
         }
         let removal = counted!(self.handle.driver, "delete_gc_barrier", |io| {

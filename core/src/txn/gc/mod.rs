@@ -94,47 +94,36 @@ impl Collector {
         concurrency: usize,
         mut report: OnProgress<'_>,
     ) -> Result<GcReport> {
-        let handle = &self.handle;
         let safe_point = advanced.new;
         let resolved = AtomicU64::new(0);
-        let began = handle.driver.now();
+        let began = self.handle.driver.now();
         for _ in 0..ROUND_ATTEMPTS_MAX {
-            let attempt = async {
-                let known_at = handle.driver.now() + KNOWN_AFTER;
-                let resolving =
-                    self.resolve_locks(ranges, safe_point, concurrency, &mut report, &resolved);
-                let regions = resolving.await?;
-                // Prewrites that were sent before may still arrive; see
-                // `ResolveLocks::roll_back_open`.
-                let settled_at = handle.driver.now() + handle.call_options.config.txn.safe_window;
-                handle
-                    .sleep(known_at.max(settled_at) - handle.driver.now())
-                    .await;
-                Ok::<_, Error>(regions)
-            };
-            let regions = match select(boxed(attempt), boxed(self.until_lowered(safe_point))).await
-            {
+            let attempt =
+                self.resolve_and_wait(ranges, safe_point, concurrency, &mut report, &resolved);
+            let lowered = self.until_lowered(safe_point);
+            let regions = match select(boxed(attempt), boxed(lowered)).await {
                 Either::Left((regions, _)) => Some(regions?),
-                Either::Right((lowered, _)) => {
-                    lowered?;
+                Either::Right((watched, _)) => {
+                    watched?;
                     None
                 }
             };
 
-            if let Some(regions) = regions
-                && self.advance_gc_safe_point(safe_point).await? == GcAdvance::Done
-            {
-                let finished = GcReport {
-                    safe_point,
-                    blocker: Some(advanced.blocker).filter(|text| !text.is_empty()),
-                    resolved_locks: resolved.into_inner(),
-                    regions,
-                };
-                self.report_finished(&finished, began);
-                return Ok(finished);
+            if let Some(regions) = regions {
+                let gc_advance = self.advance_gc_safe_point(safe_point).await?;
+                if gc_advance == GcAdvance::Done {
+                    let finished = GcReport {
+                        safe_point,
+                        blocker: Some(advanced.blocker).filter(|text| !text.is_empty()),
+                        resolved_locks: resolved.into_inner(),
+                        regions,
+                    };
+                    self.report_finished(&finished, began);
+                    return Ok(finished);
+                }
             }
 
-            // Another collector has lowered the safe point.
+            // Another collector has lowered the safe point, so it is set again.
             match self.advance(safe_point).await {
                 Ok(_) => {}
                 // Another round has raised it further.
@@ -146,6 +135,28 @@ impl Collector {
             call: "UpdateGCSafePoint",
             message: "not sent: another collector keeps lowering the safe point".into(),
         })
+    }
+
+    /// As [`resolve_locks`](Self::resolve_locks), and then waits until every client knows of the
+    /// safe point.
+    async fn resolve_and_wait(
+        &self,
+        ranges: &[KeyRange],
+        safe_point: Timestamp,
+        concurrency: usize,
+        report: &mut OnProgress<'_>,
+        resolved: &AtomicU64,
+    ) -> Result<usize> {
+        let handle = &self.handle;
+        let known_at = handle.driver.now() + KNOWN_AFTER;
+        let resolving = self.resolve_locks(ranges, safe_point, concurrency, report, resolved);
+        let regions = resolving.await?;
+        // Prewrites that were sent before may still arrive; see `ResolveLocks::roll_back_open`.
+        let settled_at = handle.driver.now() + handle.call_options.config.txn.safe_window;
+        handle
+            .sleep(known_at.max(settled_at) - handle.driver.now())
+            .await;
+        Ok(regions)
     }
 
     fn report_finished(&self, round: &GcReport, began: Instant) {
@@ -199,12 +210,12 @@ impl Collector {
                     Ok(())
                 })
             });
-            let before = regions;
-            let next = ranges.get(index + 1);
-            let report: OnProgress<'_> = Box::new(|progress| {
+            let earlier_regions = regions;
+            let next_range = ranges.get(index + 1);
+            let report_range: OnProgress<'_> = Box::new(|progress| {
                 report(&Progress {
-                    regions: before + progress.regions,
-                    remaining: progress.remaining.as_ref().or(next).cloned(),
+                    regions: earlier_regions + progress.regions,
+                    remaining: progress.remaining.as_ref().or(next_range).cloned(),
                 })
             });
             let range = range.clone();
@@ -214,7 +225,7 @@ impl Collector {
                 concurrency,
                 regions_per_part: REGIONS_PER_PART,
             };
-            regions += for_each_part(&self.handle, options, range, task, report).await?;
+            regions += for_each_part(&self.handle, options, range, task, report_range).await?;
         }
         Ok(regions)
     }

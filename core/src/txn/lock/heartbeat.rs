@@ -63,9 +63,10 @@ pub(crate) async fn keep_alive(
     let ttl = call.config().txn.lock_ttl;
     let mut next = due;
     let mut expires = due + lock.margin;
-    // Most commits end before their first heartbeat, and are not recorded.
-    let lifetime = || io.note_on_drop(|time| TxnMeasure::HeartbeatsEnded(time).into());
-    let mut recorded = lock.is_locked.then(lifetime);
+    // The metric records how long the heartbeats have run. For a lock that may not exist yet, it
+    // starts when the first heartbeat is due: most commits end before that, and are not recorded.
+    let start_metric = || io.note_on_drop(|time| TxnMeasure::HeartbeatsEnded(time).into());
+    let mut lifetime_metric = lock.is_locked.then(start_metric);
 
     loop {
         io.sleep_until(next, Why::Heartbeat).await;
@@ -73,7 +74,7 @@ pub(crate) async fn keep_alive(
         if call.deadline().is_some_and(|deadline| began >= deadline) {
             return;
         }
-        recorded.get_or_insert_with(lifetime);
+        lifetime_metric.get_or_insert_with(start_metric);
         next = began + RETRY_INTERVAL;
         if !may_send() {
             continue;
@@ -86,7 +87,9 @@ pub(crate) async fn keep_alive(
                 expires = began + ttl;
                 on_extended(expires);
             }
+            // The lock has existed, so it is lost now, or has reached its maximum TTL.
             Ok(false) if lock.is_locked => return,
+            // The lock may still be written, or the request has failed.
             Ok(false) | Err(_) => {}
         }
     }
@@ -119,9 +122,9 @@ async fn extend_before(
 }
 
 /// The time to wait for the response to a heartbeat before the next one, if the lock expires in
-/// `left`.
-fn resend_after(left: Duration) -> Duration {
-    (left / 2).max(RETRY_INTERVAL)
+/// `time_left`.
+fn resend_after(time_left: Duration) -> Duration {
+    (time_left / 2).max(RETRY_INTERVAL)
 }
 
 /// Sends one heartbeat in the background. `false`: there is no lock to extend, or it has reached
@@ -241,15 +244,17 @@ impl Heartbeats {
         let own_task = task.clone();
         io.spawn("heartbeat", move |io| async move {
             let call = Call::new(&io, &call_options, budget::UNLIMITED).in_background();
-            let extended = |until| task_state.extend_to(until);
-            let may_send = || {
+            let on_extended = |until| task_state.extend_to(until);
+            let abort_unless_needed = || {
                 let is_needed = task_state.is_needed(&cluster);
                 if !is_needed {
+                    // No later heartbeat is needed either. The abort ends this task without marking
+                    // the lock as lost.
                     own_task.abort();
                 }
                 is_needed
             };
-            let beats = keep_alive(&call, &cluster, lock, due, may_send, extended);
+            let beats = keep_alive(&call, &cluster, lock, due, abort_unless_needed, on_extended);
             if Abortable::new(beats, registration).await.is_ok() {
                 task_state.is_lost.store(true, Ordering::Relaxed);
             }

@@ -27,8 +27,9 @@ pub(crate) enum LockHolderStatus {
         /// The lock on the primary.
         primary: Option<Box<TxnLock>>,
     },
-    /// Nothing was found, and nothing is decided: its pessimistic primary is gone, and it may
-    /// choose another.
+    /// No outcome was found; never cached. Either the transaction's pessimistic primary lock is
+    /// gone, and it may choose another primary. Or it is an async commit whose keys have neither
+    /// locks nor records, which GC may have collected.
     Unknown,
 }
 
@@ -87,12 +88,12 @@ impl StatusCache {
         if let LockHolderStatus::Alive { .. } | LockHolderStatus::Unknown = status {
             return Ok(());
         }
-        if let Some(known) = self.ended.get(&txn) {
-            if known == status {
+        if let Some(cached) = self.ended.get(&txn) {
+            if cached == status {
                 return Ok(());
             }
             return Err(Error::protocol(format!(
-                "TiKV reported transaction {txn} first as {known:?}, then as {status:?}"
+                "TiKV reported transaction {txn} first as {cached:?}, then as {status:?}"
             )));
         }
         if self.order.len() == CACHE_SIZE
@@ -114,9 +115,9 @@ impl StatusCache {
         status: LockHolderStatus,
     ) -> Result<LockHolderStatus> {
         match (self.ended.get_mut(&txn), &status) {
-            (Some(known), LockHolderStatus::RolledBack) => return Ok(known.clone()),
-            (Some(known @ LockHolderStatus::RolledBack), LockHolderStatus::Committed(_)) => {
-                *known = status.clone();
+            (Some(cached), LockHolderStatus::RolledBack) => return Ok(cached.clone()),
+            (Some(cached @ LockHolderStatus::RolledBack), LockHolderStatus::Committed(_)) => {
+                *cached = status.clone();
             }
             _ => self.put(txn, &status)?,
         }

@@ -63,8 +63,8 @@ impl Observed {
     fn matches(&self, found: Option<(&[u8], Timestamp)>) -> bool {
         match (self, found) {
             (Observed::Hidden, _) | (Observed::Absent, None) | (Observed::Present, Some(_)) => true,
-            (Observed::Value(value, commit_ts), Some((now, at))) => {
-                value == now && (commit_ts.is_zero() || *commit_ts == at)
+            (Observed::Value(value, commit_ts), Some((found_value, found_ts))) => {
+                value == found_value && (commit_ts.is_zero() || *commit_ts == found_ts)
             }
             (Observed::Absent, Some(_)) | (Observed::Present | Observed::Value(..), None) => false,
         }
@@ -100,10 +100,10 @@ pub(crate) struct ReadSet {
 impl ReadSet {
     pub(crate) fn add_row(&mut self, key: &[u8], observed: Observed) {
         match self.rows.get_mut(key) {
-            Some(known) if known.detail() >= observed.detail() => {}
-            Some(known) => {
-                self.row_bytes = self.row_bytes - known.value_len() + observed.value_len();
-                *known = observed;
+            Some(recorded) if recorded.detail() >= observed.detail() => {}
+            Some(recorded) => {
+                self.row_bytes = self.row_bytes - recorded.value_len() + observed.value_len();
+                *recorded = observed;
             }
             None => {
                 self.row_bytes += ENTRY_BYTES + key.len() + observed.value_len();
@@ -162,27 +162,27 @@ impl ReadRecorder {
         }
     }
 
-    /// The scanned ranges whose result these sorted writes change. Each is a key, and whether it
-    /// is deleted.
+    /// The scanned ranges whose result these sorted writes change. Each write is a key, and
+    /// whether the key is deleted.
     pub(crate) fn ranges_changed_by(
         &self,
         writes: impl Iterator<Item = (Key, bool)>,
     ) -> Vec<KeyRange> {
-        let mut found = Vec::<KeyRange>::new();
+        let mut changed = Vec::<KeyRange>::new();
         if let Ok(set) = &self.set
             && set.ranges.len() > 0
         {
             for (key, is_deleted) in writes {
-                if found.last().is_some_and(|last| last.contains(&key)) {
+                if changed.last().is_some_and(|last| last.contains(&key)) {
                     continue;
                 }
                 // A new value does not change the result of a scan that has read only the key.
                 if is_deleted || set.rows.get(&key[..]) != Some(&Observed::Present) {
-                    found.extend(set.ranges.around(&key));
+                    changed.extend(set.ranges.around(&key));
                 }
             }
         }
-        found
+        changed
     }
 
     /// Takes the set for the commit, and refuses later reads. Fails if it was too large.

@@ -7,6 +7,8 @@
 //! which can all be sent at once. A part is read with values only if all its values were read
 //! before: the others may be of any size. Point reads then check the values that it leaves out.
 
+use std::iter::Peekable;
+
 use super::{Observed, ReadSet};
 use crate::base::{Key, KeyRange, Timestamp};
 use crate::dispatch::Page;
@@ -88,6 +90,26 @@ pub(crate) struct ValidationPlan {
     pub(crate) ranges: Vec<ExpectedRange>,
 }
 
+/// Takes the next rows that are in `range`, and returns those that exist. If they reach the limits
+/// of one request, the end of `range` is moved to just after the last row that was taken.
+fn take_part(
+    rows: &mut Peekable<impl Iterator<Item = ExpectedRow>>,
+    range: &mut KeyRange,
+) -> Vec<ExpectedRow> {
+    let mut part = Vec::new();
+    let mut bytes = 0;
+    while let Some(row) = rows.next_if(|row| range.contains(&row.key)) {
+        bytes += row.key.len() + row.observed.value_len();
+        if part.len() + 1 >= PART_ROWS_MAX || bytes >= PART_BYTES {
+            *range = KeyRange::new(range.start(), Some(row.key.next()));
+        }
+        if row.observed != Observed::Absent {
+            part.push(row);
+        }
+    }
+    part
+}
+
 impl ValidationPlan {
     /// Plans the validation of a set; `None` if the locks cover all of it. `in_first_region`
     /// returns the part of a range that is in the region of its start, if that is known.
@@ -111,17 +133,7 @@ impl ValidationPlan {
             }
             while !rest.is_empty() {
                 let mut range = in_first_region(&rest).unwrap_or_else(|| rest.clone());
-                let mut part = Vec::new();
-                let mut bytes = 0;
-                while let Some(row) = rows.next_if(|row| range.contains(&row.key)) {
-                    bytes += row.key.len() + row.observed.value_len();
-                    if part.len() + 1 >= PART_ROWS_MAX || bytes >= PART_BYTES {
-                        range = KeyRange::new(range.start(), Some(row.key.next()));
-                    }
-                    if row.observed != Observed::Absent {
-                        part.push(row);
-                    }
-                }
+                let part = take_part(&mut rows, &mut range);
                 let after = |end| KeyRange::new(end, rest.end().cloned());
                 rest = range.end().map_or(KeyRange::empty(), after);
                 plan.add_part(range, part);
@@ -136,6 +148,7 @@ impl ValidationPlan {
         (plan != ValidationPlan::default()).then_some(plan)
     }
 
+    /// Adds a point read of the row, unless any state of it is valid.
     fn add_point(&mut self, row: ExpectedRow) {
         match row.observed {
             Observed::Hidden => {}
@@ -144,6 +157,7 @@ impl ValidationPlan {
         }
     }
 
+    /// Adds the scan of a part. If it reads only keys, also adds point reads of the known values.
     fn add_part(&mut self, range: KeyRange, mut rows: Vec<ExpectedRow>) {
         let is_plain =
             |it: &ExpectedRow| matches!(it.observed, Observed::Value(_, Timestamp::ZERO));

@@ -14,7 +14,7 @@ use crate::base::{BackoffKind, Error, Key, Mutex, Result, Timestamp, Why, boxed}
 use crate::call::Call;
 use crate::dispatch::{KeyRequest, to_bytes};
 use crate::driver::Io;
-use crate::task::until;
+use crate::task::{Dropped, until};
 use crate::telemetry::metrics::TxnMeasure;
 use crate::txn::key_error::check_key_error;
 use crate::txn::lock::status::LockHolderStatus;
@@ -27,6 +27,42 @@ use crate::txn::unattended;
 const SHARED_MS: u64 = 2_000;
 /// The longest time for which a caller waits for shared requests.
 const WAIT_MAX: Duration = Duration::from_millis(4 * SHARED_MS);
+
+/// The result of the task that checks the secondaries. `None`: the primary decides after all.
+type RecoveryResult = Result<Option<LockHolderStatus>>;
+
+/// The next step of a caller that has waited for the shared check of the secondaries.
+enum RecoveryStep {
+    /// The check has found this outcome.
+    Return(LockHolderStatus),
+    /// The check has not ended in time, so the caller backs off and waits again.
+    Retry,
+    /// The primary and a secondary have no record, so the key of the caller's lock decides.
+    CheckLockedKey,
+    /// A secondary was prewritten without async commit, so the primary decides.
+    CheckPrimary,
+}
+
+impl RecoveryStep {
+    /// Chooses the step from the result of a wait for the shared task.
+    ///
+    /// # Errors
+    ///
+    /// The task has failed or was dropped, or the wait has failed other than by its timeout.
+    fn after(waited: Result<Result<RecoveryResult, Dropped>>) -> Result<Self> {
+        let status = match waited {
+            Ok(Ok(recovery)) => recovery?,
+            Ok(Err(dropped)) => return Err(dropped.into()),
+            Err(Error::DeadlineExceeded(_)) => return Ok(RecoveryStep::Retry),
+            Err(error) => return Err(error),
+        };
+        Ok(match status {
+            Some(LockHolderStatus::Unknown) => RecoveryStep::CheckLockedKey,
+            Some(status) => RecoveryStep::Return(status),
+            None => RecoveryStep::CheckPrimary,
+        })
+    }
+}
 
 impl LockResolver {
     /// Determines the outcome of an async commit with an expired primary from its secondaries.
@@ -69,28 +105,25 @@ impl LockResolver {
             timeout = (timeout * 2).min(WAIT_MAX);
 
             let cause = || locked(std::slice::from_ref(lock));
-            let checked = call.wait(Why::Response, limited).await;
-            return match checked.map_err(|error| error.or_last(cause))? {
-                Err(Error::DeadlineExceeded(_)) => {
-                    call.back_off(BackoffKind::TxnLock, cause()).await?;
-                    // The owner may have ended the transaction meanwhile.
-                    match boxed(self.status_of(call, lock, caller, AsyncPrimary::Keep)).await? {
-                        LockHolderStatus::Alive { .. } => continue,
-                        ended => Ok(ended),
-                    }
+            // Only the call's own limits fail here. The expiry of `timeout` is in the inner result.
+            let waited = call.wait(Why::Response, limited).await;
+            let step = RecoveryStep::after(waited.map_err(|error| error.or_last(cause))?)?;
+            match step {
+                RecoveryStep::Return(status) => return Ok(status),
+                RecoveryStep::CheckLockedKey => return boxed(self.status_by_key(call, lock)).await,
+                RecoveryStep::CheckPrimary => {
+                    return self
+                        .status_of(call, lock, caller, AsyncPrimary::TreatAsTwoPhase)
+                        .await;
                 }
-                Err(error) => Err(error),
-                Ok(checked) => match checked?? {
-                    Some(LockHolderStatus::Unknown) => boxed(self.status_by_key(call, lock)).await,
-                    Some(status) => Ok(status),
-                    // A secondary was prewritten without async commit, so the primary decides after
-                    // all.
-                    None => {
-                        self.status_of(call, lock, caller, AsyncPrimary::TreatAsTwoPhase)
-                            .await
-                    }
-                },
-            };
+                RecoveryStep::Retry => call.back_off(BackoffKind::TxnLock, cause()).await?,
+            }
+
+            // The owner may have ended the transaction meanwhile.
+            let status = boxed(self.status_of(call, lock, caller, AsyncPrimary::Keep)).await?;
+            if !matches!(status, LockHolderStatus::Alive { .. }) {
+                return Ok(status);
+            }
         }
     }
 
@@ -99,7 +132,7 @@ impl LockResolver {
         self: Arc<Self>,
         io: Io<'static>,
         mut primary: TxnLock,
-    ) -> Result<Option<LockHolderStatus>> {
+    ) -> RecoveryResult {
         io.note(TxnMeasure::Resolver("resolve_async_commit"));
         let _counted = count_task(&io, "check_secondaries");
         copy_keys(&mut primary);
@@ -115,8 +148,11 @@ impl LockResolver {
     /// secondary have no record of the transaction.
     async fn status_by_key(&self, call: &mut Call<'_>, lock: &TxnLock) -> Result<LockHolderStatus> {
         Ok(match self.outcome_on(call, &lock.key, lock.txn).await? {
-            // GC collects no record of a transaction that still has a lock.
+            // The key is still locked. GC collects no record of a transaction that still has a
+            // lock, so the missing records were never written, and the transaction did not commit.
             None => LockHolderStatus::RolledBack,
+            // The lock is gone, so GC may have collected a commit record. TiKV reports a rollback
+            // for any key without a record, which therefore proves nothing.
             Some(TxnOutcome::RolledBack) => LockHolderStatus::Unknown,
             Some(committed) => committed.status(),
         })
@@ -128,7 +164,7 @@ impl LockResolver {
         self: &Arc<Self>,
         io: &Io<'_>,
         primary: &TxnLock,
-    ) -> Result<Option<LockHolderStatus>> {
+    ) -> RecoveryResult {
         let mut call = Call::new(io, &self.cluster.call_options, budget::ASYNC_RESOLVE_MS);
         if may_ignore_rollbacks(primary) {
             // This must precede the check of the secondaries: see `late_prewrites`.
@@ -188,9 +224,9 @@ impl LockResolver {
             check_key_error(reply.error)?;
             let locks = reply.locks.into_iter().map(TxnLock::from).collect();
             let mut secondaries = secondaries.lock();
-            if let Some(known) = &mut *secondaries {
+            if let Some(so_far) = &mut *secondaries {
                 let is_async_commit =
-                    known.add(primary.txn, sent.len, locks, reply.commit_ts.into())?;
+                    so_far.add(primary.txn, sent.len, locks, reply.commit_ts.into())?;
                 if !is_async_commit {
                     *secondaries = None;
                 }
@@ -206,6 +242,8 @@ impl LockResolver {
 /// The results so far of checking the secondaries of an async commit.
 /// (client-go: `asyncResolveData`)
 struct Secondaries {
+    /// The highest `min_commit_ts` while all keys are locked. Once a lock was missing, the commit
+    /// timestamp that TiKV has reported, or zero for a rollback.
     commit_ts: Timestamp,
     /// Set once a lock was missing. From then on only a commit record changes the outcome: GC may
     /// have collected the records of other keys.
@@ -232,24 +270,9 @@ impl Secondaries {
         commit_ts: Timestamp,
     ) -> Result<bool> {
         if locks.len() < key_count {
-            let is_committed = self.has_missing_lock && !self.commit_ts.is_zero();
-            if is_committed && commit_ts.is_zero() {
-                return Ok(true);
-            }
-            if is_committed && self.commit_ts != commit_ts {
-                return Err(Error::protocol(format!(
-                    "secondaries of transaction {txn} disagree: committed at {} and at {commit_ts}",
-                    self.commit_ts
-                )));
-            }
-            if !commit_ts.is_zero() && commit_ts < self.commit_ts && !self.has_missing_lock {
-                return Err(Error::protocol(format!(
-                    "transaction {txn} committed at {commit_ts}, below its lowest possible {}",
-                    self.commit_ts
-                )));
-            }
-            self.has_missing_lock = true;
-            self.commit_ts = commit_ts;
+            // TiKV stops at the first key that is committed or rolled back. It then returns fewer
+            // locks than keys, and the outcome of that key in `commit_ts`.
+            self.add_missing_lock(txn, commit_ts)?;
             return Ok(true);
         }
 
@@ -271,6 +294,36 @@ impl Secondaries {
         Ok(true)
     }
 
+    /// Records that a key is not locked. It is committed at `commit_ts`. If that is zero, it is
+    /// rolled back or has no record.
+    ///
+    /// # Errors
+    ///
+    /// The commit timestamp contradicts an earlier response or the primary lock.
+    fn add_missing_lock(&mut self, txn: Timestamp, commit_ts: Timestamp) -> Result<()> {
+        let is_committed = self.has_missing_lock && !self.commit_ts.is_zero();
+        if is_committed && commit_ts.is_zero() {
+            // Another key has a commit record, so GC has collected the record of this one.
+            return Ok(());
+        }
+        if is_committed && self.commit_ts != commit_ts {
+            return Err(Error::protocol(format!(
+                "secondaries of transaction {txn} disagree: committed at {} and at {commit_ts}",
+                self.commit_ts
+            )));
+        }
+        if !commit_ts.is_zero() && commit_ts < self.commit_ts && !self.has_missing_lock {
+            return Err(Error::protocol(format!(
+                "transaction {txn} committed at {commit_ts}, below its lowest possible {}",
+                self.commit_ts
+            )));
+        }
+        self.has_missing_lock = true;
+        self.commit_ts = commit_ts;
+        Ok(())
+    }
+
+    /// Returns the outcome, and the keys that are known to be still locked.
     fn end(self) -> (TxnOutcome, Vec<Key>) {
         let outcome = if self.commit_ts.is_zero() {
             TxnOutcome::RolledBack

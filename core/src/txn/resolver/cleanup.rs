@@ -15,7 +15,7 @@ use crate::call::Call;
 use crate::cluster::LookupKey;
 use crate::dispatch::{concurrency, to_bytes};
 use crate::driver::Io;
-use crate::routing::CachedRegion;
+use crate::routing::{CachedRegion, RegionVerId};
 use crate::task::unordered;
 use crate::telemetry::metrics::{Measure, TxnMeasure};
 use crate::txn::debug_info::check_outcome_applied;
@@ -119,15 +119,16 @@ impl Cleanups {
             && self.pessimistic_keys.is_empty()
     }
 
-    /// The known keys of each transaction whose rollback may write no record.
+    /// The known keys of each transaction whose rollback may write no record: see
+    /// `txn::rollback_records`.
     fn possibly_unrecorded(&self) -> BTreeMap<Timestamp, Vec<Key>> {
-        let mut found = BTreeMap::<_, Vec<_>>::new();
+        let mut unrecorded = BTreeMap::<_, Vec<_>>::new();
         let mut add = |txn, outcome, keys: &[Key]| {
             if outcome == TxnOutcome::RolledBack
                 && may_be_commit_ts(txn)
                 && !self.txn_files.contains(&txn)
             {
-                found.entry(txn).or_default().extend_from_slice(keys);
+                unrecorded.entry(txn).or_default().extend_from_slice(keys);
             }
         };
         for (txn, cleanup) in &self.keys {
@@ -140,7 +141,7 @@ impl Cleanups {
                 std::slice::from_ref(&cleanup.key),
             );
         }
-        found
+        unrecorded
     }
 
     /// Replaces slices of responses by copies.
@@ -191,39 +192,43 @@ impl LockResolver {
     /// remaining cleanups count as in flight until the returned guard is dropped.
     fn claim(self: &Arc<Self>, cleanups: &mut Cleanups) -> impl Send + use<> {
         let mut in_flight = self.in_flight.lock();
-        let mut items = BTreeSet::new();
+        let mut claimed = BTreeSet::new();
         let region_of = |key: &Key| {
             CleanupTarget::Region(self.cluster.regions.cached(key).map(|region| region.id()))
         };
-        let mut claim = |txn: Timestamp, target: CleanupTarget| {
+        // Registers a target as in flight, and returns whether this call has to clean it up.
+        let mut try_claim = |txn: Timestamp, target: CleanupTarget| {
             let item = (txn, target);
             if in_flight.len() >= IN_FLIGHT_MAX || in_flight.contains(&item) {
-                return items.contains(&item);
+                // This call may have claimed the same target for an earlier lock.
+                return claimed.contains(&item);
             }
+            // The key is a slice of a response, which the set must not keep in memory.
             let item = match item {
                 (txn, CleanupTarget::Key(key)) => (txn, CleanupTarget::Key(copy_key(&key))),
                 item => item,
             };
             in_flight.insert(item.clone());
-            items.insert(item)
+            claimed.insert(item);
+            true
         };
 
         cleanups.keys.retain(|txn, KeyCleanup { keys, .. }| {
-            keys.retain(|key| claim(*txn, CleanupTarget::Key(key.clone())));
+            keys.retain(|key| try_claim(*txn, CleanupTarget::Key(key.clone())));
             !keys.is_empty()
         });
         cleanups
             .regions
-            .retain(|cleanup| claim(cleanup.txn, region_of(&cleanup.key)));
+            .retain(|cleanup| try_claim(cleanup.txn, region_of(&cleanup.key)));
         cleanups
             .pessimistic
-            .retain(|lock| claim(lock.txn, region_of(&lock.key)));
+            .retain(|lock| try_claim(lock.txn, region_of(&lock.key)));
         drop(in_flight);
 
         let resolver = self.clone();
         OnDrop(move || {
             let mut in_flight = resolver.in_flight.lock();
-            for item in &items {
+            for item in &claimed {
                 in_flight.remove(item);
             }
         })
@@ -250,7 +255,8 @@ impl LockResolver {
         let mut seen = BTreeSet::new();
         for cleanup in cleanups.regions {
             let region = regions.locate(call, LookupKey::At(&cleanup.key)).await?;
-            if seen.insert((cleanup.txn, region.ver_id())) {
+            let is_new = seen.insert((cleanup.txn, region.ver_id()));
+            if is_new {
                 let call = call.split();
                 let is_txn_file = cleanups.txn_files.contains(&cleanup.txn);
                 work.push(boxed(async move {
@@ -260,25 +266,15 @@ impl LockResolver {
             }
         }
 
-        // The rollback with the highest `for_update_ts` in a region also covers the other locks.
-        let mut newest: BTreeMap<_, TxnLock> = BTreeMap::new();
-        for lock in cleanups.pessimistic {
-            let region = regions.locate(call, LookupKey::At(&lock.key)).await?;
-            let kept = newest
-                .entry((lock.txn, region.ver_id()))
-                .or_insert_with(|| lock.clone());
-            if lock.for_update_ts > kept.for_update_ts {
-                *kept = lock;
-            }
-        }
+        let newest = self.newest_per_region(call, cleanups.pessimistic).await?;
         for lock in newest.into_values() {
             work.push(self.roll_back_region(call.split(), lock));
         }
 
         let io = call.io();
         let at_once = concurrency(call.config(), CLEANUP_CONCURRENCY);
-        let mut work = unordered(work, at_once);
-        while let Some(ended) = work.next().await {
+        let mut running = unordered(work, at_once);
+        while let Some(ended) = running.next().await {
             ended?;
             io.advance();
         }
@@ -289,6 +285,27 @@ impl LockResolver {
         let mut rollbacks = unordered(unrecorded.into_iter().map(complete), at_once);
         while rollbacks.next().await.is_some() {}
         Ok(())
+    }
+
+    /// Keeps the pessimistic lock with the highest `for_update_ts` of each transaction and region.
+    /// Its rollback also covers the other locks.
+    async fn newest_per_region(
+        &self,
+        call: &mut Call<'_>,
+        locks: Vec<TxnLock>,
+    ) -> Result<BTreeMap<(Timestamp, RegionVerId), TxnLock>> {
+        let regions = &self.cluster.regions;
+        let mut newest: BTreeMap<_, TxnLock> = BTreeMap::new();
+        for lock in locks {
+            let region = regions.locate(call, LookupKey::At(&lock.key)).await?;
+            let kept = newest
+                .entry((lock.txn, region.ver_id()))
+                .or_insert_with(|| lock.clone());
+            if lock.for_update_ts > kept.for_update_ts {
+                *kept = lock;
+            }
+        }
+        Ok(newest)
     }
 
     /// Commits or rolls back some keys of a transaction.

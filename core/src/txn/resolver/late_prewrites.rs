@@ -36,16 +36,16 @@ impl LockResolver {
                 LockHolderStatus::Alive { primary, .. } => primary.as_deref(),
                 _ => None,
             });
-        let last = primaries
+        let last_to_expire = primaries
             .filter(|it| may_ignore_rollbacks(it))
             .max_by_key(|it| expiry_ms(it));
-        let Some(last) = last else {
+        let Some(last_to_expire) = last_to_expire else {
             return Ok(());
         };
         let now_ms = self.cluster.oracle.timestamp(call).await?.physical_ms();
         let window_ms = call.config().txn.safe_window.as_millis() as u64;
         let end = Timestamp::new(now_ms.saturating_add(window_ms), 0);
-        self.wait_for_safe_window(call, last, end).await
+        self.wait_for_safe_window(call, last_to_expire, end).await
     }
 
     /// Waits until PD has passed `max_commit_ts`.
@@ -55,18 +55,19 @@ impl LockResolver {
         primary: &TxnLock,
         max_commit_ts: Timestamp,
     ) -> Result<()> {
-        // A lock outlives the safe window, so no token can cause a longer wait.
+        // A lock outlives the safe window, so its expiry bounds the wait, whatever `max_commit_ts`
+        // a commit token has.
         let end_ms = max_commit_ts.physical_ms().min(expiry_ms(primary));
         let cause = || locked(std::slice::from_ref(primary));
         let mut now = self.cluster.oracle.timestamp(call).await?;
         let mut has_slept = false;
-        while let Some(left_ms) = end_ms.checked_sub(now.physical_ms()) {
+        while let Some(remaining_ms) = end_ms.checked_sub(now.physical_ms()) {
             if has_slept {
                 // The budget ends the wait if PD's clock stands still.
                 call.back_off(BackoffKind::TxnLock, cause()).await?;
             } else {
                 has_slept = true;
-                let end = call.now() + Duration::from_millis(left_ms + 1);
+                let end = call.now() + Duration::from_millis(remaining_ms + 1);
                 let why = Why::Backoff(BackoffKind::TxnLock);
                 let slept = call.wait(why, call.io().sleep_until(end, why)).await;
                 slept.map_err(|error| error.or_last(cause))?;
@@ -76,8 +77,8 @@ impl LockResolver {
         Ok(())
     }
 
-    /// Reads the secondaries on their leaders, at a new timestamp. A later leader takes its
-    /// `max_ts` from PD.
+    /// Raises the `max_ts` of the stores that lead the secondaries, by reading those keys at a new
+    /// timestamp. A later leader takes its `max_ts` from PD.
     pub(super) async fn raise_max_ts(&self, call: &mut Call<'_>, primary: &TxnLock) -> Result<()> {
         let now = self.cluster.oracle.timestamp(call).await?;
         let mut keys = primary.secondaries.clone();
@@ -88,7 +89,8 @@ impl LockResolver {
             ..Default::default()
         };
         loop {
-            // A store reports a lock in its memory before it has checked that it is the leader.
+            // A store reports a lock in its memory before it has checked that it is the leader. So
+            // such a response does not show that the leader's `max_ts` is raised.
             let refusal = Mutex::new(None);
             let on_response = |_, reply: BatchGetResponse| {
                 if let Err(error) = check_key_error(reply.error) {

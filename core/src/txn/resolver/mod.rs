@@ -184,8 +184,12 @@ impl LockResolver {
         self.abandoned.on_removed(removed, now);
     }
 
-    /// Resolves the locks that `caller` met. Fails with `fail_on_locks`, if statuses could not be
-    /// checked within the budget, or if a writer's clean-up failed.
+    /// Resolves the locks that `caller` met.
+    ///
+    /// # Errors
+    ///
+    /// The call has the option `fail_on_locks`, a status could not be checked, or a cleanup has
+    /// failed. The cleanup of a reader runs in the background, and does not fail the call.
     pub(crate) async fn resolve(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -248,6 +252,7 @@ impl LockResolver {
     ) -> Result<()> {
         let cause = locked(&locks);
         let resolved = self.resolve(call, caller, locks.clone()).await?;
+        // `None` if no lock holder is alive, so that all locks are resolved.
         let mut cap = resolved.wait_ms.map(Duration::from_millis);
         let kind = BackoffKind::TxnLockFast;
         if let Some(limit) = call.options().commit_lock_timeout
@@ -334,13 +339,12 @@ impl LockResolver {
         let mut status = checked.status.clone();
         let clock = LowResolution(now.physical_ms());
         let configured = call.config().txn.resolve_lock_lite_threshold;
-        let lite_threshold = lite_threshold(configured, lock, caller, clock, source);
-        let (mut cleanup, mut lock_action) =
-            judge(lock, &status, caller, clock, source, lite_threshold);
+        let threshold = lite_threshold(configured, lock, caller, clock, source);
+        let (mut cleanup, mut lock_action) = judge(lock, &status, caller, clock, source, threshold);
         if cleanup == LockCleanup::CheckSecondaries {
             status = self.end_async_commit(call, lock, &status, caller).await?;
             source = StatusSource::Recovery;
-            (cleanup, lock_action) = judge(lock, &status, caller, clock, source, lite_threshold);
+            (cleanup, lock_action) = judge(lock, &status, caller, clock, source, threshold);
         }
 
         if let LockAction::Wait(ms) = &mut lock_action {

@@ -49,9 +49,11 @@ impl LockResolver {
         let mut seen = BTreeSet::new();
         let mut checks: Vec<BoxFuture<'_, _>> = Vec::new();
         for lock in locks {
-            if !seen.insert(status_query(lock)) {
+            let is_new = seen.insert(status_query(lock));
+            if !is_new {
                 continue;
             }
+            // Each check has a call of its own, which is merged into `call` when it has ended.
             let mut part = call.split();
             checks.push(boxed(async move {
                 let source = if self.ended.lock().get(lock.txn).is_some() {
@@ -101,6 +103,7 @@ impl LockResolver {
         let mut statuses = self.check_primaries(call, caller, &locks).await?;
         let mut open = BTreeSet::new();
         for lock in &locks {
+            // The entry is removed, so that later locks with the same query are skipped.
             let Some((query, checked)) = statuses.remove_entry(&status_query(lock)) else {
                 continue;
             };
@@ -154,6 +157,7 @@ impl LockResolver {
         caller: LockCaller,
         async_primary: AsyncPrimary,
     ) -> Result<LockHolderStatus> {
+        // A shared lock only stands for the locks of its holders, and has no transaction itself.
         if lock.txn.is_zero() {
             return Err(Error::invalid_argument(format!(
                 "the lock on key {} is a shared one: pass the locks in its `shared_lock_infos`",
@@ -223,6 +227,8 @@ impl LockResolver {
         let Err(contradiction) = self.ended.lock().put(txn, &status) else {
             return Ok(status);
         };
+        // TiKV reports a rollback once GC has removed a commit record, so two outcomes may differ
+        // below the safe point.
         let gc_state = boxed(self.cluster.pd.gc_state(call)).await?;
         if txn >= gc_state.txn_safe_point {
             return Err(contradiction);

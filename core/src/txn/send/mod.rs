@@ -44,7 +44,7 @@ use crate::backoff::budget;
 use crate::base::error::refusal::rejection;
 use crate::base::{Error, Key, KeyRange, Result, Timestamp, Undetermined, Why, boxed};
 use crate::call::{Call, counted, counted_stream};
-use crate::cluster::LookupKey;
+use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{
     ClientHandle, Failed, RegionPart, SendOptions, SendOutcome, concurrency, require,
     run_parts_per_store, send, send_to,
@@ -80,11 +80,11 @@ pub struct Reply<T> {
 
 impl Reply<Response> {
     /// Converts the response to the type that the request expects.
-    pub(crate) fn read<T>(self, message: fn(Response) -> Option<T>) -> Result<Reply<T>> {
+    pub(crate) fn read<T>(self, convert: fn(Response) -> Option<T>) -> Result<Reply<T>> {
         let label = self.message.label();
-        let Some(message) = message(self.message) else {
-            let message = format!("{} answered with {label}", self.address);
-            return Err(Error::protocol(message));
+        let Some(message) = convert(self.message) else {
+            let problem = format!("{} answered with {label}", self.address);
+            return Err(Error::protocol(problem));
         };
         Ok(Reply {
             message,
@@ -399,17 +399,7 @@ impl Sender {
             let result = match to {
                 To::RegionOf(at) => send_to(cluster, call, at, &options, &request).await,
                 To::Region(region) => {
-                    let sent = send(cluster, call, region, request(region), &options).await;
-                    let may_be_applied = sent.may_be_applied;
-                    let message = sent.outcome.and_then(|outcome| match outcome {
-                        SendOutcome::Response(message) => Ok(message),
-                        SendOutcome::Relocate(relocate) => Err(relocate.into_cause()),
-                    });
-                    let result = message.map(|message| (region.clone(), message));
-                    result.map_err(|error| Failed {
-                        error,
-                        may_be_applied,
-                    })
+                    send_to_exact_region(cluster, call, region, request(region), &options).await
                 }
             };
             let (region, mut message) = result.map_err(|failed| self.error(failed))?;
@@ -432,13 +422,13 @@ impl Sender {
 
     /// Checks that the store is one on which the request does no harm.
     async fn check_store(&self, call: &Call<'_>) -> Result<()> {
-        let need = requirement_of(&self.command, &self.to, self.has_keyspace());
-        let Some((need, probe)) = need.zip(self.to.probe()) else {
+        let requirement = requirement_of(&self.command, &self.to, self.has_keyspace());
+        let Some((requirement, store)) = requirement.zip(self.to.probe()) else {
             return Ok(());
         };
         // A call of its own, so that the attempts of the reply are those of the caller's request.
         let mut call = call.step(budget::READ_MS);
-        boxed(require(&self.handle.cluster, &mut call, need, probe)).await
+        boxed(require(&self.handle.cluster, &mut call, requirement, store)).await
     }
 
     /// Checks that PD has reached the timestamps of the request, and requests the safe point.
@@ -519,11 +509,12 @@ impl Sender {
     /// checks with each attempt.
     async fn preflight(&self, call: &Call<'_>, id: u64, to: &Endpoint) -> Result<()> {
         let stores = &self.handle.cluster.stores;
-        let check = || check_engine(&self.command, to, &stores.table.get_or_add(id).meta());
-        if check().is_err() {
+        let check_store_engine =
+            || check_engine(&self.command, to, &stores.table.get_or_add(id).meta());
+        if check_store_engine().is_err() {
             // The labels may have changed. If PD does not respond, the cached labels decide.
             let _ = call.wait(Why::Response, stores.list_once(call.io())).await;
-            check()?;
+            check_store_engine()?;
         }
         match self.handle.cluster.preflight(call, &self.command) {
             Some(checks) => checks.await,
@@ -560,28 +551,48 @@ impl Sender {
 
     fn reply(&self, call: &Call<'_>, region: Option<u64>, message: Response) -> Reply<Response> {
         let store = call.last_store().unwrap_or_default();
-        let known = self.handle.cluster.stores.table.get(store);
+        let entry = self.handle.cluster.stores.table.get(store);
         Reply {
             refusal: message.refusal_text().map(rejection),
             message,
             region,
             ranges: Vec::new(),
             store,
-            address: known.and_then(|it| it.address()).unwrap_or_default(),
+            address: entry.and_then(|it| it.address()).unwrap_or_default(),
             attempts: call.attempts(),
         }
     }
 }
 
-/// Appends the transactions that `known` lacks. Returns whether there were any.
-fn add_new(known: &mut Vec<u64>, found: Vec<Timestamp>) -> bool {
-    let before = known.len();
-    for txn in found.into_iter().map(Timestamp::as_u64) {
-        if !known.contains(&txn) {
-            known.push(txn);
+/// Sends a request to exactly this region. Fails if the region would have to be located again.
+async fn send_to_exact_region(
+    cluster: &Arc<Cluster>,
+    call: &mut Call<'_>,
+    region: &Arc<CachedRegion>,
+    request: Command,
+    options: &SendOptions,
+) -> Result<(Arc<CachedRegion>, Response), Failed> {
+    let sent = send(cluster, call, region, request, options).await;
+    let error = match sent.outcome {
+        Ok(SendOutcome::Response(response)) => return Ok((region.clone(), response)),
+        Ok(SendOutcome::Relocate(relocate)) => relocate.into_cause(),
+        Err(error) => error,
+    };
+    Err(Failed {
+        error,
+        may_be_applied: sent.may_be_applied,
+    })
+}
+
+/// Appends the transactions that `listed` lacks. Returns whether there were any.
+fn add_new(listed: &mut Vec<u64>, txns: Vec<Timestamp>) -> bool {
+    let old_len = listed.len();
+    for txn in txns.into_iter().map(Timestamp::as_u64) {
+        if !listed.contains(&txn) {
+            listed.push(txn);
         }
     }
-    known.len() > before
+    listed.len() > old_len
 }
 
 /// The target region of a request.

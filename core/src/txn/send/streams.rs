@@ -21,7 +21,7 @@ use crate::wire::{Command, Response};
 
 type ReplyStream = BoxStream<'static, Result<Reply<Response>>>;
 
-/// The sender of the responses of a stream.
+/// The fields of a [`Reply`] that are the same for all responses of a stream.
 struct Origin {
     region: Option<u64>,
     store: u64,
@@ -51,8 +51,8 @@ impl Sender {
         let to = stores.endpoint(&call, id).await?;
         self.preflight(&call, id, &to).await?;
         let deadline = call.request_deadline(call.now(), timeout)?;
-        let responses = stores.open(&mut call, &to, self.command.clone(), deadline);
-        let responses = responses
+        let opening = stores.open(&mut call, &to, self.command.clone(), deadline);
+        let responses = opening
             .await
             .map_err(|error| call.or_timeout(to.failure(error)))?;
 
@@ -71,6 +71,7 @@ impl Sender {
 
     /// Retries the request until its first response has neither a region error nor a lock.
     async fn open_at_region(mut self, io: Arc<Io<'static>>) -> Result<ReplyStream> {
+        // The request returns only the first response, and leaves the rest of the stream here.
         let rest = Arc::new(StreamRest::default());
         let options = self.handle.options_mut();
         options.stream_rest = Some(rest.clone());
@@ -113,23 +114,26 @@ impl Sender {
     ) -> ReplyStream {
         let id = from.store;
         let timeout = self.handle.call_options.config.requests.range_timeout;
-        let responses = stream::try_unfold(
+        let messages = stream::try_unfold(
             (self, io, responses),
             move |(sender, io, mut responses)| async move {
                 let deadline = earliest(end, Some(io.now() + timeout));
-                let next = until(&io, deadline, Why::Response, responses.next());
+                let wait = until(&io, deadline, Why::Response, responses.next());
                 let stores = &sender.handle.cluster.stores.table;
                 let cause = || stores.get_or_add(id).timeout_error();
-                let next = next.await.map_err(|it| it.or_last(cause))?.transpose();
-                let next = next.map_err(|error| error.at(Some(id)))?;
+                let received = wait.await.map_err(|error| error.or_last(cause))?;
+                // `None` at the end of the stream.
+                let message = received.transpose().map_err(|error| error.at(Some(id)))?;
+
+                // A stream can last long, so the safe point is checked after each response.
                 let call = Call::new(&io, &sender.handle.call_options, budget::READ_MS)
                     .with_deadline(None);
                 sender.check_safe_point(&call).await?;
                 drop(call);
-                Ok(next.map(|message| (message, (sender, io, responses))))
+                Ok(message.map(|message| (message, (sender, io, responses))))
             },
         );
-        let replies = responses.map_ok(move |message| Reply {
+        let replies = messages.map_ok(move |message| Reply {
             refusal: message.refusal_text().map(rejection),
             message,
             region: from.region,

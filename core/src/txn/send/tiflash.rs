@@ -1,6 +1,6 @@
 //! Sends a coprocessor request to a region's replicas on TiFlash, until one of them serves it.
 
-use tikv_proto::metapb;
+use tikv_proto::{errorpb, metapb};
 
 use super::{Reply, Sender};
 use crate::backoff::budget;
@@ -22,31 +22,21 @@ impl Sender {
         let regions = &self.handle.cluster.regions;
         for (attempts, peer) in (1..u32::MAX).zip(peers.iter().cycle()) {
             let (kind, cause) = match self.send_to_peer(call, region, peer).await {
-                Ok(mut reply) => {
-                    let refusal = match &reply.message {
-                        Response::Coprocessor(response) => response.region_error.as_ref(),
-                        _ => None,
-                    };
-                    let Some(busy) = refusal.filter(|it| it.server_is_busy.is_some()) else {
+                Ok(mut reply) => match region_error_of(&reply.message) {
+                    Some(refusal) if refusal.server_is_busy.is_some() => {
+                        let cause = cause_of_busy(refusal, region.id, peer.store_id)?;
+                        (BackoffKind::TiflashServerBusy, cause)
+                    }
+                    refusal => {
+                        // The caller gets any other region error in the response.
                         if refusal.is_some() {
                             regions.invalidate(region, io.now());
                         }
                         reply.region = Some(region.id);
                         reply.attempts = attempts;
                         return Ok(reply);
-                    };
-                    let error = RegionError::classify((**busy).clone());
-                    if error == RegionError::IncompatibleRequest {
-                        return Err(error.to_error(region.id, peer.store_id));
                     }
-                    let cause = Error::Region(Box::new(RegionRefusal {
-                        region: region.id,
-                        store: peer.store_id,
-                        error: "server_is_busy",
-                        message: busy.message.as_str().into(),
-                    }));
-                    (BackoffKind::TiflashServerBusy, cause)
-                }
+                },
                 Err(error @ Error::Transport(_)) if error.kind() == ErrorKind::Unavailable => {
                     (BackoffKind::TiflashRpc, error)
                 }
@@ -80,4 +70,29 @@ impl Sender {
         let mut attempt = attempt.with_deadline(call.deadline());
         self.send_to_store(&mut attempt, peer.store_id).await
     }
+}
+
+fn region_error_of(response: &Response) -> Option<&errorpb::Error> {
+    match response {
+        Response::Coprocessor(response) => response.region_error.as_deref(),
+        _ => None,
+    }
+}
+
+/// The cause of the backoff after a store has responded with `server_is_busy`.
+///
+/// # Errors
+///
+/// The refusal means that the request is incompatible with the store, so no retry can succeed.
+fn cause_of_busy(refusal: &errorpb::Error, region: u64, store: u64) -> Result<Error> {
+    let error = RegionError::classify(refusal.clone());
+    if error == RegionError::IncompatibleRequest {
+        return Err(error.to_error(region, store));
+    }
+    Ok(Error::Region(Box::new(RegionRefusal {
+        region,
+        store,
+        error: "server_is_busy",
+        message: refusal.message.as_str().into(),
+    })))
 }

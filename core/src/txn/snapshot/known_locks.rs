@@ -68,37 +68,42 @@ pub(super) struct ReadLocks {
     /// The transactions that the read has resolved.
     met: BTreeSet<Bypass>,
     /// The transactions that the snapshot had recorded at the last request.
-    known: Vec<Bypass>,
+    of_snapshot: Vec<Bypass>,
 }
 
 impl ReadLocks {
     /// Copies the snapshot's current transactions, for the next request.
     pub(super) fn update(&mut self, known: &KnownLocks) {
-        self.known.clear();
+        self.of_snapshot.clear();
         if let Some(own) = &known.own
             && !own.is_committing.load(Ordering::SeqCst)
         {
-            self.known.push(Bypass::Ignore(own.start_ts));
+            self.of_snapshot.push(Bypass::Ignore(own.start_ts));
         }
         if !known.recent.is_empty() {
-            self.known.extend(&known.recent);
+            self.of_snapshot.extend(&known.recent);
         }
     }
 
     /// Adds a transaction. Returns whether it is new to this read.
     pub(super) fn add(&mut self, txn: Bypass) -> bool {
         let is_inserted = self.met.insert(txn);
-        is_inserted && !self.known.contains(&txn)
+        is_inserted && !self.of_snapshot.contains(&txn)
     }
 
     /// The `resolved_locks` and `committed_locks` of the next request, ascending.
     pub(super) fn lists(&self) -> (Vec<u64>, Vec<u64>) {
         let mut ignore = Vec::new();
         let mut access = Vec::new();
-        if self.met.is_empty() && self.known.is_empty() {
+        if self.met.is_empty() && self.of_snapshot.is_empty() {
             return (ignore, access);
         }
-        for txn in self.met.iter().chain(&self.known).collect::<BTreeSet<_>>() {
+        for txn in self
+            .met
+            .iter()
+            .chain(&self.of_snapshot)
+            .collect::<BTreeSet<_>>()
+        {
             match txn {
                 Bypass::Ignore(ts) => ignore.push(ts.as_u64()),
                 Bypass::Access(ts) => access.push(ts.as_u64()),

@@ -61,8 +61,9 @@ impl SnapshotReader {
             ts: self.version,
             scope: ReadScope::ManyKeys,
         };
-        // One live lock decides, and most likely that of the youngest transaction. If each of many
-        // concurrent commits checked all the others, their requests would be quadratic.
+        // One live lock is enough to end the checks, and the youngest transaction is the most
+        // likely to be alive. If each of many concurrent commits checked all the others, the number
+        // of requests would be quadratic.
         locks.sort_by_key(|lock| Reverse(lock.txn));
         let mut rest = &locks[..];
         let mut group_len = 1;
@@ -90,8 +91,8 @@ impl SnapshotReader {
         }
         let kind = BackoffKind::TxnLockFast;
         let limit = call.options().commit_lock_timeout.unwrap_or(Duration::MAX);
-        let left = limit.saturating_sub(call.backed_off(kind));
-        let cap = wait_ms.map(|ms| Duration::from_millis(ms).min(left));
+        let time_left = limit.saturating_sub(call.backed_off(kind));
+        let cap = wait_ms.map(|ms| Duration::from_millis(ms).min(time_left));
         call.back_off_at_most(cap, kind, locked(&locks)).await
     }
 }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 
+use super::SnapshotReader;
 use crate::base::{Feature, Key, Result, Timestamp};
 use crate::wire::support::unsupported;
 
@@ -50,6 +51,33 @@ impl ValueRequest {
     }
 }
 
+impl SnapshotReader {
+    /// Frees the cached values.
+    pub(crate) fn free_cache(&self) {
+        let _values = std::mem::take(&mut *self.cache.lock());
+    }
+
+    pub(crate) fn cache_len(&self) -> usize {
+        self.cache.lock().len()
+    }
+
+    pub(crate) fn has_cached_value(&self, key: &Key) -> bool {
+        let found = self.cache.lock().find(key, ValueRequest::Value);
+        found.flatten().is_some()
+    }
+
+    /// Caches the value that a key has at this version.
+    pub(crate) fn cache_value(&self, key: &Key, value: Option<Bytes>) {
+        let commit_ts = Timestamp::ZERO;
+        let found = value.map(|value| ReadValue { value, commit_ts });
+        self.cache.lock().insert(key, found.as_ref());
+    }
+
+    pub(crate) fn evict(&self, key: &Key) {
+        self.cache.lock().remove(key);
+    }
+}
+
 /// The values read at one version, which never change. Most keys are not read again, so inserting
 /// is made cheap: it takes no allocation of its own.
 #[derive(Default)]
@@ -57,6 +85,7 @@ pub(crate) struct ValueCache {
     entries: HashTable<CachedValue>,
     /// Keys and short values.
     copied: Vec<u8>,
+    /// The size that counts towards `CACHE_BYTES_MAX`.
     bytes: usize,
 }
 
@@ -136,17 +165,18 @@ impl ValueCache {
         &mut self,
         rows: impl ExactSizeIterator<Item = (&'a Key, Option<&'a ReadValue>)>,
     ) {
-        let keys = rows.len();
-        let copied = |(key, found): (&Key, Option<&ReadValue>)| {
+        let row_count = rows.len();
+        let copied_len = |(key, found): (&Key, Option<&ReadValue>)| {
             let len = found.map(|found| found.value.len());
             key.len() + len.filter(|len| *len < COPIED_BELOW).unwrap_or(0)
         };
-        let bytes: usize = rows.map(copied).sum();
+        let bytes: usize = rows.map(copied_len).sum();
         self.copied.reserve(bytes.min(CACHE_BYTES_MAX - self.bytes));
         self.entries
-            .reserve(keys, |entry| hash(&self.copied[entry.key.clone()]));
+            .reserve(row_count, |entry| hash(&self.copied[entry.key.clone()]));
     }
 
+    /// Caches the value of a key, or that it has none. A full cache is emptied first.
     pub(crate) fn insert(&mut self, key: &[u8], found: Option<&ReadValue>) {
         let len = found.map_or(0, |found| found.value.len());
         let commit_ts = found.map_or(Timestamp::ZERO, |found| found.commit_ts);
@@ -160,14 +190,14 @@ impl ValueCache {
             return;
         }
 
-        let bytes = size_of::<CachedValue>() + key.len() + len;
-        if bytes > CACHE_BYTES_MAX {
+        let entry_bytes = size_of::<CachedValue>() + key.len() + len;
+        if entry_bytes > CACHE_BYTES_MAX {
             return;
         }
-        if self.bytes + bytes > CACHE_BYTES_MAX {
+        if self.bytes + entry_bytes > CACHE_BYTES_MAX {
             *self = ValueCache::default();
         }
-        self.bytes += bytes;
+        self.bytes += entry_bytes;
 
         let is_copied = len < COPIED_BELOW;
         self.copied

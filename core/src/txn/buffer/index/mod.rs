@@ -31,8 +31,10 @@ pub(super) struct Index {
     root: NodeId,
     height: u32,
     last_leaf: NodeId,
-    /// The entry that was inserted last, and its leaf.
-    newest: (EntryId, NodeId),
+    /// The entry that was inserted last.
+    newest_entry: EntryId,
+    /// The leaf that holds `newest_entry`.
+    newest_leaf: NodeId,
 }
 
 impl Index {
@@ -65,7 +67,7 @@ impl Index {
                 Some(_) => inner.separators.len(),
                 None => inner.child_of(table, key),
             };
-            path.push((node, at));
+            path.push(PathStep { node, at });
             node = inner.children[at];
         }
         let at = match (at_end, self.leaves.get(node as usize)) {
@@ -90,7 +92,8 @@ impl Index {
             // `push` would allocate room for four leaves.
             self.leaves = vec![Leaf::default()];
         }
-        self.newest = (id, position.leaf);
+        self.newest_entry = id;
+        self.newest_leaf = position.leaf;
         let Some(right) = self.insert_in_leaf(table, position.leaf, position.at, id) else {
             return;
         };
@@ -100,13 +103,12 @@ impl Index {
         self.recheck(table, 0, right);
         let mut separator = self.leaves[right as usize].slots.ids[0];
         let mut child = right;
-        for (height, (node, at)) in (1..).zip(position.path.into_iter().rev()) {
-            let Some((promoted, right)) = self.insert_in_inner(table, node, at, separator, child)
-            else {
+        for (height, PathStep { node, at }) in (1..).zip(position.path.into_iter().rev()) {
+            let Some(split) = self.insert_in_inner(table, node, at, separator, child) else {
                 return;
             };
-            separator = promoted;
-            child = right;
+            separator = split.separator;
+            child = split.right;
             self.recheck(table, height, node);
             self.recheck(table, height, child);
         }
@@ -133,7 +135,7 @@ impl Index {
         }
         Range {
             index: self,
-            skips_in: None,
+            table_for_skipping: None,
             front,
             back,
         }
@@ -172,7 +174,7 @@ impl Index {
             }
         }
         if right.slots.ids[..right.slots.len()].contains(&id) {
-            self.newest = (id, right_node);
+            self.newest_leaf = right_node;
         }
 
         right.prev = node;
@@ -185,8 +187,7 @@ impl Index {
         Some(right_node)
     }
 
-    /// Puts `child` after the child at `at`. If the node had to be split, returns the new node to
-    /// the right and the separator between the two.
+    /// Puts `child` after the child at `at`. Returns the split if the node was full.
     fn insert_in_inner(
         &mut self,
         table: &EntryTable,
@@ -194,7 +195,7 @@ impl Index {
         at: usize,
         separator: EntryId,
         child: NodeId,
-    ) -> Option<(EntryId, NodeId)> {
+    ) -> Option<InnerSplit> {
         let right_node = self.inners.len() as NodeId;
         let inner = &mut self.inners[node as usize];
         if !inner.separators.is_full() {
@@ -205,7 +206,10 @@ impl Index {
         if at == FANOUT {
             right.children[0] = child;
             self.inners.push(right);
-            return Some((separator, right_node));
+            return Some(InnerSplit {
+                separator,
+                right: right_node,
+            });
         }
         // The middle separator moves to the parent.
         let middle = FANOUT / 2;
@@ -217,7 +221,10 @@ impl Index {
             None => inner.insert(table, at, separator, child),
         }
         self.inners.push(right);
-        Some((promoted, right_node))
+        Some(InnerSplit {
+            separator: promoted,
+            right: right_node,
+        })
     }
 
     /// The first entry whose key is not less than `key`.
@@ -242,16 +249,32 @@ impl Index {
 pub(super) struct InsertPosition {
     leaf: NodeId,
     at: usize,
-    /// The inner nodes from the root down, with the child taken in each.
-    path: SmallVec<[(NodeId, usize); 6]>,
+    /// The inner nodes from the root down.
+    path: SmallVec<[PathStep; 6]>,
+}
+
+/// An inner node on the path to a leaf.
+#[derive(Clone, Copy, Debug)]
+struct PathStep {
+    node: NodeId,
+    /// The index of the child with which the path continues.
+    at: usize,
+}
+
+/// The result of splitting an inner node.
+struct InnerSplit {
+    /// The entry that separates the two nodes in their parent.
+    separator: EntryId,
+    /// The new node.
+    right: NodeId,
 }
 
 /// Entries in the order of their keys, from both ends.
 #[derive(Clone, Debug)]
 pub(super) struct Range<'a> {
     index: &'a Index,
-    /// The entries, if leaves without values are skipped.
-    skips_in: Option<&'a EntryTable>,
+    /// Set if leaves without values are skipped, which needs the keys of the entries.
+    table_for_skipping: Option<&'a EntryTable>,
     front: LeafPosition,
     /// The first entry that is not in the range.
     back: LeafPosition,
@@ -376,8 +399,8 @@ impl InnerNode {
 struct Slots {
     len: u16,
     /// The length of the keys' common prefix.
-    shared: u16,
-    /// The four bytes of each key after the shared ones, with zeroes after its end.
+    prefix_len: u16,
+    /// The four bytes of each key after the common prefix, with zeroes after its end.
     heads: [u32; FANOUT],
     ids: [EntryId; FANOUT],
 }
@@ -386,7 +409,7 @@ impl Default for Slots {
     fn default() -> Self {
         Slots {
             len: 0,
-            shared: 0,
+            prefix_len: 0,
             heads: [0; FANOUT],
             ids: [0; FANOUT],
         }
@@ -405,16 +428,16 @@ impl Slots {
     /// The slot of `key`, or the one where it would have to be.
     fn search(&self, table: &EntryTable, key: &[u8]) -> Result<usize, usize> {
         let len = self.len();
-        let shared = usize::from(self.shared);
-        if shared > 0 {
-            let first = &table.key(self.ids[0])[..shared];
-            match key[..key.len().min(shared)].cmp(first) {
+        let prefix_len = usize::from(self.prefix_len);
+        if prefix_len > 0 {
+            let first = &table.key(self.ids[0])[..prefix_len];
+            match key[..key.len().min(prefix_len)].cmp(first) {
                 std::cmp::Ordering::Less => return Err(0),
                 std::cmp::Ordering::Greater => return Err(len),
                 std::cmp::Ordering::Equal => {}
             }
         }
-        let rest = &key[shared..];
+        let rest = &key[prefix_len..];
         let head = head_of(rest);
         let from = self.heads[..len].partition_point(|other| *other < head);
         // Few heads are equal, so a binary search does not pay.
@@ -423,7 +446,7 @@ impl Slots {
             .take_while(|other| **other == head);
         let to = from + equal.count();
         self.ids[from..to]
-            .binary_search_by(|id| table.key(*id)[shared..].cmp(rest))
+            .binary_search_by(|id| table.key(*id)[prefix_len..].cmp(rest))
             .map(|at| from + at)
             .map_err(|at| from + at)
     }
@@ -438,17 +461,17 @@ impl Slots {
     fn insert(&mut self, table: &EntryTable, at: usize, id: EntryId) {
         let len = self.len();
         let key = table.key(id);
-        let shared = match len {
+        let prefix_len = match len {
             0 => key.len(),
-            _ => common_prefix_len(&table.key(self.ids[0])[..usize::from(self.shared)], key),
+            _ => common_prefix_len(&table.key(self.ids[0])[..usize::from(self.prefix_len)], key),
         };
-        if shared != usize::from(self.shared) {
-            self.set_prefix_len(table, shared);
+        if prefix_len != usize::from(self.prefix_len) {
+            self.set_prefix_len(table, prefix_len);
         }
         self.ids.copy_within(at..len, at + 1);
         self.heads.copy_within(at..len, at + 1);
         self.ids[at] = id;
-        self.heads[at] = head_of(&key[shared..]);
+        self.heads[at] = head_of(&key[prefix_len..]);
         self.len += 1;
     }
 
@@ -480,11 +503,11 @@ impl Slots {
     }
 
     /// Sets the length of the common prefix, and recomputes the heads.
-    fn set_prefix_len(&mut self, table: &EntryTable, shared: usize) {
-        self.shared = shared as u16;
+    fn set_prefix_len(&mut self, table: &EntryTable, prefix_len: usize) {
+        self.prefix_len = prefix_len as u16;
         let ids = &self.ids[..self.len()];
         for (head, id) in self.heads.iter_mut().zip(ids) {
-            *head = head_of(&table.key(*id)[shared..]);
+            *head = head_of(&table.key(*id)[prefix_len..]);
         }
     }
 }
@@ -496,14 +519,15 @@ const FANOUT: usize = 64;
 
 const NO_NODE: NodeId = NodeId::MAX;
 
-/// The first bytes of a key such that heads that differ are in the order of their keys.
+/// The first four bytes of a key as a big-endian number, padded with zeroes. If the heads of two
+/// keys differ, they are in the order of the keys.
 fn head_of(key: &[u8]) -> u32 {
     match key.first_chunk() {
         Some(head) => u32::from_be_bytes(*head),
         None => key
             .iter()
             .rev()
-            .fold(0, |head, byte| (head >> 8) | u32::from(*byte) << 24),
+            .fold(0, |head, byte| (head >> 8) | (u32::from(*byte) << 24)),
     }
 }
 

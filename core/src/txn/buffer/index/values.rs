@@ -16,7 +16,7 @@ impl Index {
         range: &KeyRange,
     ) -> Range<'a> {
         let mut range = self.range(table, range);
-        range.skips_in = Some(table);
+        range.table_for_skipping = Some(table);
         // With both ends in leaves that have values, neither can skip past the other.
         range.front = range.skip_to_values(range.front);
         range.back = range.skip_to_values(range.back);
@@ -26,8 +26,9 @@ impl Index {
     /// Records that an entry without a value was given one.
     #[inline]
     pub(in super::super) fn on_first_value(&mut self, table: &EntryTable, id: EntryId) {
-        let (newest, leaf) = self.newest;
-        if id != newest || !self.has_values(0, leaf) {
+        // The entry is usually the one that was just inserted. If its leaf has values already, so
+        // have all nodes above it, and no search is needed.
+        if id != self.newest_entry || !self.has_values(0, self.newest_leaf) {
             self.mark_path(table, table.key(id));
         }
     }
@@ -60,8 +61,14 @@ impl Index {
     fn recheck_below(&mut self, table: &EntryTable, height: u32, node: NodeId, key: Option<&[u8]>) {
         if height > 0 {
             let inner = &self.inners[node as usize];
-            let at = key.map(|key| inner.child_of(table, key));
-            for at in at.map_or(0..inner.children().len(), |at| at..at + 1) {
+            let children = match key {
+                Some(key) => {
+                    let at = inner.child_of(table, key);
+                    at..at + 1
+                }
+                None => 0..inner.children().len(),
+            };
+            for at in children {
                 let child = self.inners[node as usize].children[at];
                 self.recheck_below(table, height - 1, child, key);
             }
@@ -69,6 +76,7 @@ impl Index {
         self.recheck(table, height, node);
     }
 
+    /// Marks the nodes on the path to `key` as having values.
     fn mark_path(&mut self, table: &EntryTable, key: &[u8]) {
         let mut node = self.root;
         for _ in 0..self.height {
@@ -130,7 +138,7 @@ impl Range<'_> {
     /// The first leaf to visit from `node` on, or [`NO_NODE`].
     pub(super) fn leaf_from(&self, node: NodeId, direction: Direction) -> NodeId {
         let index = self.index;
-        match (self.skips_in, index.leaves.get(node as usize)) {
+        match (self.table_for_skipping, index.leaves.get(node as usize)) {
             (Some(table), Some(leaf)) if !leaf.has_values => {
                 let from = Some(table.key(leaf.slots.ids[0]));
                 index

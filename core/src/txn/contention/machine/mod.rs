@@ -56,11 +56,11 @@ pub(crate) struct AttemptMachine {
     commit_began: Instant,
     /// Whether the closure has read its start timestamp.
     uses_start_ts: bool,
-    /// Whether it has done without its locks because their previous holder seemed stuck.
+    /// Whether the call has made an attempt without its locks because their holder seemed stuck.
     has_met_stall: bool,
-    /// Whether it has waited in a queue, here or in TiKV.
+    /// Whether the call has waited in a queue, in this client or in TiKV.
     has_queued: bool,
-    /// The times that it has left the queue of a range to run beside the others.
+    /// The number of times that the call has left the queue of a range to run without the turn.
     early_runs: u32,
 }
 
@@ -219,8 +219,8 @@ impl AttemptMachine {
     }
 
     fn on_nothing_written(&self, approach: Approach) -> Transition {
-        // The calls that wait for the same range probably have nothing to write either, as when a
-        // flight is sold out. So they all run at once.
+        // The calls that wait for the same range probably have nothing to write either, since they
+        // would scan the same rows. So they all run at once.
         if self.is_for_range() && approach != Approach::First {
             return (AttemptState::Ended, AttemptStep::ReleaseAndReturn);
         }
@@ -238,12 +238,15 @@ impl AttemptMachine {
         let turns = match loss.reason {
             LossReason::Yielded => TurnAction::Keep,
             LossReason::Conflict | LossReason::Locked => {
-                self.keys.busy = loss.key().cloned().or(self.keys.busy.take());
+                if let Some(key) = loss.key() {
+                    self.keys.busy = Some(key.clone());
+                }
                 TurnAction::Keep
             }
             LossReason::Stalled | LossReason::ReadChanged | LossReason::Other => TurnAction::Leave,
         };
-        // An attempt that locks waits for its busy key, so it has probably met the lock of another.
+        // An attempt that locks waits for its busy key. So if it has lost to a lock, that lock was
+        // probably on a second busy key.
         self.keys.has_several_busy |= last.takes_locks() && loss.reason == LossReason::Locked;
         self.retry(last, loss.reason, loss.error, turns, now)
     }
@@ -259,7 +262,7 @@ impl AttemptMachine {
             // The calls on a range write different rows, so only a lock orders those of all
             // clients.
             LossReason::ReadChanged => scope == KeyScope::Range,
-            // Its limit can only apply to a wait in TiKV.
+            // The application's lock timeout can only apply to a lock request that waits in TiKV.
             LossReason::Locked => attempt.has_lock_timeout,
             _ => false,
         };
@@ -438,8 +441,8 @@ impl AttemptMachine {
         approach.takes_locks() && !self.is_for_range()
     }
 
-    /// Whether it sends no more commits. A call that has not queued is no sign of overload, and
-    /// tries until its deadline.
+    /// Whether the call is too close to its deadline to send a commit. A call that has not queued
+    /// has seen no overload, and tries until its deadline.
     fn is_too_late(&self, now: Instant) -> bool {
         self.has_queued && !self.retries.schedule().may_commit(now)
     }

@@ -26,9 +26,9 @@ pub(crate) type TurnKeys = SmallVec<[Key; 1]>;
 /// The order of waiting calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Rank {
-    /// With the start of the call: the oldest is first.
+    /// A call that is not late, with its start. The oldest call is first.
     InTime(Instant),
-    /// With its deadline: the one with the most time is first.
+    /// A call that is close to its deadline, with that deadline. The latest deadline is first.
     Late(Reverse<Instant>),
 }
 
@@ -49,6 +49,14 @@ pub(crate) enum Position {
     /// It has neither the turn nor a position. A turn has exceeded its hold, or its call has ended
     /// the waits of all others.
     Released,
+}
+
+/// A call that has just entered the queues of its keys.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct EnteredCall {
+    pub(super) id: u64,
+    /// Whether the call has the turn without a wait.
+    pub(super) has_turn: bool,
 }
 
 /// The times of the turns that calls have on some keys.
@@ -119,16 +127,18 @@ impl TurnQueues {
         self.queues.contains_key(key)
     }
 
-    /// Adds a call. Returns its id, and whether it has the turn.
-    pub(super) fn enter(&mut self, claim: &Claim, now: Instant) -> (u64, bool) {
+    /// Adds a call to the queues of its keys, and gives it the turn if it can run.
+    pub(super) fn enter(&mut self, claim: &Claim, now: Instant) -> EnteredCall {
         if !claim.keys.iter().any(|key| self.has_queue(key)) {
-            return (self.take_at_once(claim, now), true);
+            let id = self.take_at_once(claim, now);
+            return EnteredCall { id, has_turn: true };
         }
         self.expire(&claim.keys, now);
         self.last_id += 1;
         let id = self.last_id;
         self.requeue(id, claim, now);
-        (id, !self.waiters.contains_key(&id))
+        let has_turn = !self.waiters.contains_key(&id);
+        EnteredCall { id, has_turn }
     }
 
     /// Gives a new call the turn, beside any calls that have it. Returns its id.
@@ -156,8 +166,9 @@ impl TurnQueues {
         self.after_change();
     }
 
-    /// Returns the position of a call. If it is waiting, a change wakes `waker`.
-    pub(super) fn position(&mut self, id: u64, keys: &[Key], waker: &Waker) -> Position {
+    /// Returns the position of a call. If the call is waiting, stores `waker` in place of its
+    /// previous waker, to be woken when the wait ends.
+    pub(super) fn poll_position(&mut self, id: u64, keys: &[Key], waker: &Waker) -> Position {
         if let Some(waiter) = self.waiters.get_mut(&id) {
             waiter.waker = Some(waker.clone());
             return Position::Waiting;
@@ -205,6 +216,11 @@ impl TurnQueues {
     pub(super) fn has_priority(&self, keys: &[Key], now: Instant) -> bool {
         let queue = keys.first().and_then(|key| self.queues.get(key));
         queue.is_some_and(|queue| now < queue.priority_until)
+    }
+
+    /// The cause of the last timeout in the queue of `key`, unless a call has succeeded since.
+    pub(super) fn last_cause(&self, key: &Key) -> Option<Error> {
+        self.queues.get(key)?.cause.as_deref().cloned()
     }
 
     /// Stores the cause of a call's timeout if it has one, and returns the latest.
@@ -265,9 +281,17 @@ impl TurnQueues {
     /// reason, and their limits must not add up.
     pub(super) fn release(&mut self, key: &Key, now: Instant) {
         let waiting = self.queues.remove(key).unwrap_or_default().waiting;
-        let claims = Vec::from_iter(waiting.iter().filter_map(|(_, id)| self.wake(*id)));
-        for key in claims.iter().flat_map(|claim| &claim.keys) {
-            self.advance(key, now);
+
+        // All waiters are removed before any queue advances. The queue of `key` is gone, so
+        // `advance` could otherwise give the turn to a call that is to be released.
+        let mut released = Vec::new();
+        for (_, id) in waiting {
+            if let Some(claim) = self.wake(id) {
+                released.push(claim);
+            }
+        }
+        for claimed_key in released.iter().flat_map(|claim| &claim.keys) {
+            self.advance(claimed_key, now);
         }
         self.after_change();
     }
@@ -279,7 +303,8 @@ impl TurnQueues {
                 self.queues.remove(key);
                 return;
             }
-            // A late write would time out behind the others in TiKV.
+            // A call that is close to its deadline does not join a turn that others have. TiKV
+            // executes the writes of a key in sequence, so its write would time out behind theirs.
             let may_join =
                 |rank: &Rank| matches!(rank, Rank::InTime(_)) || queue.holders.is_empty();
             let mut next = queue.waiting.iter().take(OVERTAKEN_MAX + 1);
@@ -337,6 +362,7 @@ impl TurnQueues {
         }
     }
 
+    /// Ends the wait of a call, and adds its waker to `woken`. `None` if it is not waiting.
     fn wake(&mut self, id: u64) -> Option<Claim> {
         let TurnWaiter { claim, waker } = self.remove_waiter(id)?;
         self.woken.extend(waker);
@@ -359,8 +385,12 @@ impl KeyQueue {
         self.waiting.first().map(|(_, id)| *id)
     }
 
-    /// Keeps the wait of writes in TiKV near a share of their timeout. A slower write is not
-    /// replaced, and a quicker one makes room for one more.
+    /// Adjusts the number of calls that may share the turn, after the end of a turn that `took`
+    /// this long. The aim is that writes wait in TiKV for at most `timeout / SHARED_WAIT_DIVISOR`.
+    ///
+    /// The time beyond the shortest turn counts as that wait. If it was too long, the number drops
+    /// to that of the remaining holders, but not below one. Otherwise it grows by one, up to
+    /// `width`.
     fn adjust_shares(&mut self, width: usize, took: Duration, timeout: Duration) {
         let queued = took.saturating_sub(self.shortest_turn.unwrap_or_default());
         self.unused_shares = if queued > timeout / SHARED_WAIT_DIVISOR {

@@ -45,7 +45,7 @@ impl Calls {
     fn at(&mut self, position: Position) -> Vec<u64> {
         let all = (1..).zip(&self.claims);
         let found = all.filter(|(id, claim)| {
-            self.queues.position(*id, &claim.keys, Waker::noop()) == position
+            self.queues.poll_position(*id, &claim.keys, Waker::noop()) == position
         });
         found.map(|(id, _)| id).collect()
     }
@@ -195,7 +195,7 @@ impl ModelledQueues {
         match operation {
             Operation::Enter(keys, since) => {
                 let claim = claim(&keys, Rank::InTime(at(since)));
-                let (id, _) = self.queues.enter(&claim, now);
+                let id = self.queues.enter(&claim, now).id;
                 self.calls.push(Call {
                     id,
                     claim,
@@ -265,7 +265,7 @@ impl ModelledQueues {
     fn positions(&mut self) -> Vec<Position> {
         let position = |call: &Call| {
             self.queues
-                .position(call.id, &call.claim.keys, Waker::noop())
+                .poll_position(call.id, &call.claim.keys, Waker::noop())
         };
         self.calls.iter().map(position).collect()
     }
