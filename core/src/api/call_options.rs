@@ -70,6 +70,7 @@ macro_rules! call_options {
             /// also for a live lock.
             with_retries set_retries retries
             (on: bool) call_options => call_options.retries = on;
+
             /// a limit on the time for which each request is retried, from its first failure on. It
             /// also limits each wait for work that calls share, such as a region lookup, even if
             /// no request has failed. So keep it above PD's latency.

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 use tikv_proto::kvrpcpb;
 
-use super::endpoints::one_of;
+use super::endpoints::{AddressList, merge_keyspaces};
 use super::{Closed, Endpoints};
 use crate::backoff::budget;
 use crate::base::{
@@ -31,8 +31,11 @@ pub(super) fn connect(
 ) -> BoxFuture<'static, Result<ClientHandle>> {
     boxed(counted!(driver, "connect", |io| {
         let tls = endpoints.tls;
-        let (urls, keyspace) = endpoints.parse()?;
-        config.keyspace = one_of(config.keyspace, keyspace)?;
+        let AddressList {
+            addresses,
+            keyspace,
+        } = endpoints.parse()?;
+        config.keyspace = merge_keyspaces(config.keyspace, keyspace)?;
         config.validate()?;
         let mut call_options = CallOptions::new(config, driver.seed());
         if driver.measures() {
@@ -40,10 +43,10 @@ pub(super) fn connect(
         }
         let mut call_options = Arc::new(call_options);
 
-        let pd = Arc::new(PdClient::new(urls, tls, mode, call_options.clone())?);
+        let pd = Arc::new(PdClient::new(addresses, tls, mode, call_options.clone())?);
         let deadline = io.now() + call_options.config.connect_timeout;
-        let found = boxed(find_leader(io, &pd, &call_options, deadline)).await;
-        let round_trip = found.map_err(|error| with_tls_hint(error, tls))?;
+        let leader_search = boxed(find_leader(io, &pd, &call_options, deadline)).await;
+        let round_trip = leader_search.map_err(|error| with_tls_hint(error, tls))?;
         boxed(pd.check_endpoints(io, round_trip, deadline)).await?;
         if let Some(keyspace) = &call_options.config.keyspace {
             let mut call =
@@ -52,7 +55,7 @@ pub(super) fn connect(
             call_options = Arc::new(in_keyspace(&call_options, pd.codec(), entered?));
         }
 
-        // Not before the keyspace is known, which decides the allocator of timestamps.
+        // This must follow `enter_keyspace`: the keyspace decides the allocator of timestamps.
         pd.warm_up(io);
         let cluster = Arc::new(Cluster::new(pd, call_options));
         boxed(check_versions(io, &cluster, deadline)).await?;
@@ -110,11 +113,12 @@ async fn find_leader(
     deadline: Instant,
 ) -> Result<Duration> {
     let mut call = Call::new(io, call_options, budget::UNLIMITED).with_deadline(Some(deadline));
-    let mut last = None;
+    let mut last_error = None;
     loop {
         call.count_attempt();
         let refresh = pd.refresh(io);
         let began = io.now();
+        // The outer result is that of the wait, and the inner one that of the query.
         match call.wait(Why::Connect, refresh).await {
             Ok(Ok(())) => return Ok(io.now().since(began)),
             Ok(Err(error @ (Error::ClusterIdMismatch { .. } | Error::Closed))) => {
@@ -125,16 +129,16 @@ async fn find_leader(
                 return Err(Error::invalid_argument(message));
             }
             Ok(Err(error)) => {
-                last = Some(error.clone());
+                last_error = Some(error.clone());
                 let waited = call.back_off(BackoffKind::PdRpc, error).await;
                 if waited.is_err() {
-                    return Err(call.deadline_exceeded(Why::Connect, last));
+                    return Err(call.deadline_exceeded(Why::Connect, last_error));
                 }
             }
             Err(Error::Closed) => return Err(Error::Closed),
             // The error names the endpoints: a wrong address is the likely cause.
             Err(_) => {
-                let cause = last.unwrap_or_else(|| pd.timeout_error().at(None));
+                let cause = last_error.unwrap_or_else(|| pd.timeout_error().at(None));
                 return Err(call.deadline_exceeded(Why::Connect, Some(cause)));
             }
         }
@@ -187,9 +191,11 @@ async fn probe_until_ready(io: &Io<'_>, handle: &ClientHandle, timeout: Duration
             let probed = call.wait(Why::Readiness, cluster.stores.probe(io, store));
             probed.map_err(|error| error.or_last(|| store.timeout_error()))
         });
-        let found: Vec<Liveness> = try_join_all(probes).await?;
+        let results: Vec<Liveness> = try_join_all(probes).await?;
 
-        let unreachable = found.iter().position(|found| *found != Liveness::Reachable);
+        let unreachable = results
+            .iter()
+            .position(|liveness| *liveness != Liveness::Reachable);
         let cause = match unreachable {
             Some(index) => stores[index].outage_cause(),
             None if stores.is_empty() => None,

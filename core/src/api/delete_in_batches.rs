@@ -60,19 +60,20 @@ impl TransactionClient {
             client: self.for_deletions(),
             rest: reported.clone(),
             scan: None,
-            page: Vec::new(),
-            rows: 0,
+            pending: Vec::new(),
+            deleted_rows: 0,
         };
         loop {
-            let deleted = boxed(deletion.next_batch()).await;
-            if matches!(deleted, Ok(false)) {
-                return Ok(deletion.rows);
+            let batch_result = boxed(deletion.next_batch()).await;
+            if matches!(batch_result, Ok(false)) {
+                return Ok(deletion.deleted_rows);
             }
+            // Progress is reported before an error is returned, so that the caller can resume.
             if deletion.rest != reported {
                 reported = deletion.rest.clone();
-                on_progress(deletion.rows, &reported);
+                on_progress(deletion.deleted_rows, &reported);
             }
-            deleted?;
+            batch_result?;
         }
     }
 }
@@ -84,26 +85,29 @@ struct BatchedDeletion {
     /// One snapshot lists all keys, so that the call ends however fast others insert rows.
     scan: Option<Box<Scan>>,
     /// The deletions that are listed, but not committed.
-    page: Vec<KeyWrite>,
-    rows: u64,
+    pending: Vec<KeyWrite>,
+    deleted_rows: u64,
 }
 
 impl BatchedDeletion {
     /// Deletes a batch. Returns `false` if no row is left.
     async fn next_batch(&mut self) -> Result<bool> {
-        if self.page.is_empty() {
+        if self.pending.is_empty() {
             let rows = self.next_page().await?.into_iter().flatten();
-            self.page = rows.map(|row| (row.into_parts().0, None)).collect();
+            self.pending = rows.map(|row| (row.into_parts().0, None)).collect();
         }
-        let Some((first, _)) = self.page.first() else {
+        let Some((first, _)) = self.pending.first() else {
             return Ok(false);
         };
         self.rest = KeyRange::new(first, self.rest.end().cloned());
         let max_bytes = BATCH_BYTES.min(self.client.handle.call_options.config.txn.max_bytes);
-        let batch = Vec::from_iter(self.page.drain(..batch_len(&self.page, max_bytes)));
-        self.commit(&batch).await.map(|()| true)
+        let len = batch_len(&self.pending, max_bytes);
+        let batch: Vec<_> = self.pending.drain(..len).collect();
+        self.commit(&batch).await?;
+        Ok(true)
     }
 
+    /// Lists the next keys. Takes a new snapshot if GC has passed the current one.
     async fn next_page(&mut self) -> Result<Option<Page>> {
         loop {
             let is_continued = self.scan.is_some();
@@ -122,7 +126,8 @@ impl BatchedDeletion {
             let before = std::mem::replace(&mut self.rest, scan.remaining());
             let has_advanced = is_continued || self.rest != before;
             match error {
-                // A long deletion neither holds GC back nor fails because of it.
+                // A long deletion neither holds GC back nor fails because of it. But if a new
+                // snapshot has made no progress, another one could repeat that for ever.
                 Error::SnapshotTooOld { .. } if has_advanced => self.scan = None,
                 error => return Err(error),
             }
@@ -133,7 +138,7 @@ impl BatchedDeletion {
         self.client
             .write_blindly("delete_batch", batch, WriteIntent::Overwrite)
             .await?;
-        self.rows += batch.len() as u64;
+        self.deleted_rows += batch.len() as u64;
         if let Some((last, _)) = batch.last() {
             self.rest = KeyRange::new(last.next(), self.rest.end().cloned());
         }

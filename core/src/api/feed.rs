@@ -11,7 +11,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_core::Stream;
-use futures_util::future::{AbortHandle, Abortable, BoxFuture, join, select};
+use futures_util::future::{AbortHandle, AbortRegistration, Abortable, BoxFuture, join, select};
 use futures_util::{FutureExt, StreamExt};
 
 use super::feed_barrier::FeedBarrier;
@@ -288,13 +288,7 @@ impl WatchRange {
             lookups,
             barrier,
         };
-        // The guard ends the feed even if the driver drops the task before its first poll.
-        let shared = feed.shared.clone();
-        let end_on_drop = OnDrop(move || shared.end(Error::Closed));
-        call.io().spawn("change_feed", async move |io| {
-            let _end_on_drop = end_on_drop;
-            let _ = Abortable::new(work.run(&io), registration).await;
-        });
+        work.spawn(call, registration);
         Ok(feed)
     }
 }
@@ -429,7 +423,7 @@ impl Stream for ChangeFeed {
         } else {
             ready!(self.shared.poll_batch(cx))
         };
-        let next = next.filter(|next| !matches!(next, Err(Error::Closed)));
+        let next = next.filter(|result| !matches!(result, Err(Error::Closed)));
         if let Some(Err(error)) = &next {
             let is_temporary = error.is_temporary();
             let measure = Measure::Feed(FeedMeasure::Error { is_temporary });
@@ -462,20 +456,35 @@ struct FeedWork {
 }
 
 impl FeedWork {
+    /// Starts the background task, which ends when the feed aborts it or the client is closed.
+    fn spawn(self, call: &Call<'_>, registration: AbortRegistration) {
+        // The guard ends the feed even if the driver drops the task before its first poll.
+        let shared = self.shared.clone();
+        let end_on_drop = OnDrop(move || shared.end(Error::Closed));
+        call.io().spawn("change_feed", async move |io| {
+            let _end_on_drop = end_on_drop;
+            let _ = Abortable::new(self.run(&io), registration).await;
+        });
+    }
+
     /// Runs until the client is closed. The barrier is held while the last batches are taken.
     async fn run(mut self, io: &Io<'_>) {
-        let barrier = async {
+        let move_barrier = async {
             if let Some(barrier) = &mut self.barrier {
                 barrier.follow(io, &self.confirmed).await;
             }
         };
-        let read = async {
-            let read = AssertUnwindSafe(boxed(self.shared.run(io, &self.lookups)));
-            if let Err(payload) = read.catch_unwind().await {
+        let read_changes = async {
+            let protocol = AssertUnwindSafe(boxed(self.shared.run(io, &self.lookups)));
+            if let Err(payload) = protocol.catch_unwind().await {
                 self.shared.end(Error::panicked(&*payload));
                 resume_unwind(payload);
             }
         };
-        select(pin!(self.background.closed()), pin!(join(read, barrier))).await;
+        select(
+            pin!(self.background.closed()),
+            pin!(join(read_changes, move_barrier)),
+        )
+        .await;
     }
 }

@@ -181,6 +181,7 @@ impl TransactionClient {
             empty.set_limits(limits.max_entry_bytes, limits.max_bytes);
             empty.check_batch_start(writes)
         });
+        // A batch that needs no request is still counted as a call.
         let unsent = match writes {
             Ok(writes) if writes.is_empty() => Ok(Committed::default()),
             Ok(writes) => {

@@ -64,9 +64,9 @@ impl RawClient {
         each_limit: usize,
     ) -> Result<Vec<Vec<Key>>> {
         let ranges = ranges.into_iter().map(Into::into).collect();
-        let found = self.scan_each(ranges, each_limit, true).await?;
+        let rows_by_range = self.scan_each(ranges, each_limit, true).await?;
         let keys = |rows: Vec<KvPair>| rows.into_iter().map(|row| row.into_parts().0).collect();
-        Ok(found.into_iter().map(keys).collect())
+        Ok(rows_by_range.into_iter().map(keys).collect())
     }
 
     fn scan_each(
@@ -78,30 +78,30 @@ impl RawClient {
         boxed(counted!(self.handle, "raw_batch_scan", UNLIMITED, |_| {
             let client = self.for_steps();
             let config = &self.handle.call_options.config;
-            let mut found = vec![Vec::new(); ranges.len()];
+            let mut rows_by_range = vec![Vec::new(); ranges.len()];
 
             // The unfinished scans share the concurrency, so that it bounds all their requests.
             let concurrency = RawWork::Scans.concurrency(config);
             let mut unfinished = ranges.len();
-            let share_of = |unfinished: usize| {
-                u32::try_from(concurrency / unfinished.max(1)).unwrap_or(u32::MAX)
+            let share_of = |scan_count: usize| {
+                u32::try_from(concurrency / scan_count.max(1)).unwrap_or(u32::MAX)
             };
             let share = Arc::new(AtomicU32::new(share_of(unfinished)));
             let scan_share = share.clone();
-            let scan = move |(index, range): (usize, KeyRange)| {
+            let start_scan = move |(index, range): (usize, KeyRange)| {
                 let scan = client.scan(range).limit(limit).sharing(scan_share.clone());
                 let scan = if keys_only { scan.keys_only() } else { scan };
                 scan.into_vec().map_ok(move |rows| (index, rows))
             };
 
             let ranges = stream::iter(ranges.into_iter().enumerate().map(Ok));
-            let mut scans = run_parts(config, concurrency, ranges, scan).boxed();
+            let mut scans = run_parts(config, concurrency, ranges, start_scan).boxed();
             while let Some((index, rows)) = scans.try_next().await? {
-                found[index] = rows;
+                rows_by_range[index] = rows;
                 unfinished -= 1;
                 share.store(share_of(unfinished), Relaxed);
             }
-            Ok(found)
+            Ok(rows_by_range)
         }))
     }
 }

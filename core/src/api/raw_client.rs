@@ -751,11 +751,11 @@ impl RawClient {
     /// Sends a request to each region of a range.
     fn over<M: TikvRequest>(
         &self,
-        call: &'static str,
+        label: &'static str,
         message: M,
         range: KeyRange,
     ) -> Replies<M::Response> {
-        let request = self.send(message).with_call_label(call).over([range]);
+        let request = self.send(message).with_call_label(label).over([range]);
         let config = &self.handle.call_options.config;
         let request = request.concurrency(RawWork::WholeRegions.concurrency(config));
         request.per_store(requests_per_store(config)).stream()

@@ -65,15 +65,15 @@ impl Runtime {
         task: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
         let slot = Arc::new(Mutex::new(JoinSlot::Running(None)));
-        let end = TaskEndGuard {
+        let guard = TaskEndGuard {
             slot: slot.clone(),
             _driver: self.driver.clone(),
         };
         self.driver.spawn(Box::pin(async move {
             match AssertUnwindSafe(task).catch_unwind().await {
-                Ok(result) => end.set(JoinSlot::Ended(Ok(result))),
+                Ok(result) => guard.set(JoinSlot::Ended(Ok(result))),
                 Err(payload) => {
-                    end.set(JoinSlot::Ended(Err(Error::panicked(&*payload))));
+                    guard.set(JoinSlot::Ended(Err(Error::panicked(&*payload))));
                     resume_unwind(payload);
                 }
             }
@@ -87,12 +87,12 @@ impl Runtime {
         T: Send + 'static,
         F: Future<Output = Result<T>> + Send + 'static,
     {
-        let (task, handle) = abortable(task);
-        let task = self.spawn(task);
-        let guard = AbortOnDrop(handle);
+        let (abortable_task, abort_handle) = abortable(task);
+        let join_handle = self.spawn(abortable_task);
+        let guard = AbortOnDrop(abort_handle);
         async move {
             let _guard = guard;
-            task.await?.unwrap_or(Err(Error::Closed))
+            join_handle.await?.unwrap_or(Err(Error::Closed))
         }
     }
 }
@@ -125,7 +125,9 @@ impl<T> TaskEndGuard<T> {
             let waker = waker.take();
             *slot = end;
             drop(slot);
-            waker.into_iter().for_each(Waker::wake);
+            if let Some(waker) = waker {
+                waker.wake();
+            }
         }
     }
 }

@@ -4,7 +4,7 @@ use std::future::IntoFuture;
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_core::Stream;
@@ -114,7 +114,8 @@ pub struct Request<M> {
 #[must_use = "nothing is sent until this is polled"]
 pub struct Replies<T> {
     replies: Mutex<BoxStream<'static, Result<Reply<Response>>>>,
-    message: fn(Response) -> Option<T>,
+    /// Extracts the message of the expected type from a response.
+    extract: fn(Response) -> Option<T>,
 }
 
 impl<M: TikvRequest> Request<M> {
@@ -295,7 +296,7 @@ impl<M: TikvRequest> Request<M> {
     pub fn stream(self) -> Replies<M::Response> {
         Replies {
             replies: Mutex::new(self.sender.stream()),
-            message: M::response,
+            extract: M::response,
         }
     }
 
@@ -432,14 +433,16 @@ impl<T> Stream for Replies<T> {
     type Item = Result<Reply<T>>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let message = self.message;
-        self.replies.get_mut().poll_next_unpin(cx).map(|next| {
-            let reply = next?.and_then(|reply| reply.read(message));
-            if reply.is_err() {
-                *self.replies.get_mut() = stream::empty().boxed();
-            }
-            Some(reply)
-        })
+        let Some(received) = ready!(self.replies.get_mut().poll_next_unpin(cx)) else {
+            return Poll::Ready(None);
+        };
+        let extract = self.extract;
+        let result = received.and_then(|reply| reply.read(extract));
+        if result.is_err() {
+            // Ends the stream, and cancels the requests in flight.
+            *self.replies.get_mut() = stream::empty().boxed();
+        }
+        Poll::Ready(Some(result))
     }
 }
 

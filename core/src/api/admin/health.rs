@@ -79,9 +79,11 @@ impl Regions {
         counted!(self.handle, "stores", LOCATE_MS, |call| {
             let stores = &self.handle.cluster.stores;
             let listed = stores.list(call).await?;
-            let known = listed.iter().filter_map(|store| stores.table.get(store.id));
-            let known: Vec<_> = known.collect();
-            let checks = known.iter().map(|store| {
+            let entries: Vec<_> = listed
+                .iter()
+                .filter_map(|store| stores.table.get(store.id))
+                .collect();
+            let checks = entries.iter().map(|store| {
                 let probed = call.wait(Why::StoreProbe, stores.probe(call.io(), store));
                 probed.map_err(|error| error.or_last(|| store.timeout_error()))
             });
@@ -118,19 +120,20 @@ impl Regions {
         self.scan_pd(range.into()).await
     }
 
-    /// Has no type parameters, so it is compiled once.
+    /// Reads the regions of a range from PD. Has no type parameters, so it is compiled once.
     fn scan_pd(&self, range: KeyRange) -> BoxFuture<'_, Result<Vec<Region>>> {
         boxed(counted!(self.handle, "locate_range", LOCATE_MS, |call| {
             let loader = &self.handle.cluster.regions;
             let stores = &self.handle.cluster.stores;
+            // Refreshes the table of stores, by which `Region::reported` selects the replicas.
             stores.list(call).await?;
 
             let mut regions = Vec::new();
-            let mut left = vec![range];
-            left.retain(|range| !range.is_empty());
-            while !left.is_empty() {
-                let page = loader.scan_page(call, &left, PAGE_REGIONS).await?;
-                left = remaining(&left, page.last().and_then(|it| it.range.end()));
+            let mut unscanned = vec![range];
+            unscanned.retain(|range| !range.is_empty());
+            while !unscanned.is_empty() {
+                let page = loader.scan_page(call, &unscanned, PAGE_REGIONS).await?;
+                unscanned = remaining(&unscanned, page.last().and_then(|it| it.range.end()));
                 let page = page.into_iter().filter(|it| !it.range.is_empty());
                 regions.extend(page.map(|it| Region::reported(it, &stores.table)));
             }
@@ -140,11 +143,11 @@ impl Regions {
 }
 
 impl Region {
-    /// Selects and orders the replicas as the cache does.
-    fn reported(found: RegionData, stores: &StoreTable) -> Self {
-        let RegionVerId { id, conf_ver, ver } = RegionVerId::of(&found.meta);
-        let leads = |id: u64| found.known_leader().is_some_and(|leader| leader.id == id);
-        let peers: Vec<Peer> = found.usable_peers(stores).iter().map(Peer::of).collect();
+    /// Converts a region that PD has reported. Selects and orders its replicas as the cache does.
+    fn reported(data: RegionData, stores: &StoreTable) -> Self {
+        let RegionVerId { id, conf_ver, ver } = RegionVerId::of(&data.meta);
+        let leads = |id: u64| data.known_leader().is_some_and(|leader| leader.id == id);
+        let peers: Vec<Peer> = data.usable_peers(stores).iter().map(Peer::of).collect();
         Region {
             id,
             epoch: RegionEpoch {
@@ -153,11 +156,11 @@ impl Region {
             },
             leader: peers.iter().copied().find(|peer| leads(peer.id)),
             peers,
-            down_peers: Some(found.down.iter().map(Peer::of).collect()),
-            pending_peers: Some(found.pending.iter().map(Peer::of).collect()),
-            buckets: vec![found.range.clone()],
+            down_peers: Some(data.down.iter().map(Peer::of).collect()),
+            pending_peers: Some(data.pending.iter().map(Peer::of).collect()),
+            buckets: vec![data.range.clone()],
             buckets_version: 0,
-            range: found.range,
+            range: data.range,
         }
     }
 }

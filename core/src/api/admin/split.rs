@@ -98,7 +98,7 @@ impl Split {
 
     async fn run(mut self, call: &Call<'_>) -> Result<Vec<u64>> {
         self.keys = sorted_keys(self.keys);
-        // The first region begins at the smallest key.
+        // The empty key is already the start of the first region.
         self.keys.retain(|key| !key.is_empty());
         if self.keys.is_empty() {
             return Ok(Vec::new());

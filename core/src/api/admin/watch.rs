@@ -175,7 +175,7 @@ impl Pd {
         load: Option<LoadGlobalConfigRequest>,
     ) -> BoxFuture<'_, Result<Watch<MetadataChange>>> {
         boxed(counted!(self.handle, LABEL, LOCATE_MS, |call| {
-            // etcd has no empty key.
+            // A range that ends at `\0` has only the empty key, which etcd does not allow.
             if range.is_empty() || range.end().is_some_and(|end| **end == [0]) {
                 return Err(Error::invalid_argument("the range to watch is empty"));
             }
@@ -188,6 +188,7 @@ impl Pd {
         }))
     }
 
+    /// Creates the stream of the changes after `position`, without those that `convert` rejects.
     fn watch<P: WatchPosition, T: Send + 'static>(
         &self,
         position: P,
@@ -197,6 +198,7 @@ impl Pd {
         let cluster = self.handle.cluster.clone();
         let call_options = self.handle.call_options.clone();
         let watcher = Watcher::new(driver, cluster.pd.clone(), call_options, position);
+        // The state is `None` after an error that ends the watch.
         let batches = stream::unfold(Some((watcher, cluster)), move |state| async move {
             let (mut watcher, cluster) = state?;
             let next = match select(pin!(cluster.background.closed()), boxed(watcher.next())).await

@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
+pub(super) use self::syntax::AddressList;
 use crate::base::{Error, Keyspace, Result};
 
 /// The addresses of the PD members that a client contacts first. One reachable member is enough.
@@ -55,7 +56,7 @@ impl Endpoints {
     }
 
     /// Returns the addresses without their parameters, and the keyspace that these name.
-    pub(super) fn parse(self) -> Result<(Vec<String>, Option<Keyspace>)> {
+    pub(super) fn parse(self) -> Result<AddressList> {
         let list = syntax::parse(&self.urls)?;
         // Plain text where encryption was requested would be worse than an error.
         let needs_tls = |address: &&String| !self.tls && address.starts_with(syntax::HTTPS);
@@ -63,7 +64,7 @@ impl Endpoints {
             Some(address) => Err(Error::invalid_argument(format!(
                 "PD endpoint {address:?} asks for TLS: configure certificates (Config::with_tls)"
             ))),
-            None => Ok((list.addresses, list.keyspace)),
+            None => Ok(list),
         }
     }
 }
@@ -83,7 +84,10 @@ impl fmt::Debug for Endpoints {
 }
 
 /// Merges two optional keyspaces. Fails if they differ.
-pub(super) fn one_of(a: Option<Keyspace>, b: Option<Keyspace>) -> Result<Option<Keyspace>> {
+pub(super) fn merge_keyspaces(
+    a: Option<Keyspace>,
+    b: Option<Keyspace>,
+) -> Result<Option<Keyspace>> {
     match (a, b) {
         (Some(a), Some(b)) if a != b => Err(Error::invalid_argument(format!(
             "two keyspaces are given, {a} and {b}"
@@ -165,9 +169,13 @@ impl<E: Into<String>> FromIterator<E> for Endpoints {
 mod tests {
     use super::*;
 
+    fn parse(pd: &str) -> Result<(Vec<String>, Option<Keyspace>)> {
+        let list = Endpoints::from(pd).parse()?;
+        Ok((list.addresses, list.keyspace))
+    }
+
     #[test]
     fn an_address_can_name_the_keyspace() {
-        let parse = |pd: &str| Endpoints::from(pd).parse();
         let hosts = || vec!["pd0:2379".to_owned(), "pd1:2379".to_owned()];
         assert_eq!(parse("pd0:2379,pd1:2379"), Ok((hosts(), None)));
         let shop = Some(Keyspace::from("shop"));
@@ -187,7 +195,6 @@ mod tests {
     /// (client-go: TestParsePath) `disableGC` is accepted and has no effect.
     #[test]
     fn parse_path() {
-        let parse = |pd: &str| Endpoints::from(pd).parse();
         let [one, two] = ["node1:2379", "node2:2379"].map(str::to_owned);
         let both = vec![one.clone(), two];
         assert_eq!(parse("tikv://node1:2379,node2:2379"), Ok((both, None)));
@@ -203,7 +210,7 @@ mod tests {
         let pd = Endpoints::from(["pd0:2379", "pd1:2379, HTTPS://pd2:2379"]);
         let error = pd.clone().parse().unwrap_err().to_string();
         assert!(error.contains("https://pd2:2379\" asks for TLS"), "{error}");
-        let (addresses, _) = pd.with_tls(true).parse().unwrap();
+        let addresses = pd.with_tls(true).parse().unwrap().addresses;
         assert_eq!(addresses.len(), 3);
     }
 }

@@ -7,15 +7,27 @@
 
 use core::net::Ipv6Addr;
 
-use super::one_of;
+use super::merge_keyspaces;
 use crate::base::{Error, Keyspace, Result};
+
+pub(super) const HTTPS: &str = "https://";
+const PORT_HINT: &str = "PD listens on port 2379 by default";
+const QUERY_HINT: &str = "only `keyspace`, `keyspaceName` and `disableGC` are known";
 
 /// A well-formed list of addresses.
 #[derive(Debug, Default)]
-pub(super) struct AddressList {
+pub(in crate::api) struct AddressList {
     /// Each is `host:port`, after `https://` if it requires TLS.
-    pub(super) addresses: Vec<String>,
-    pub(super) keyspace: Option<Keyspace>,
+    pub(in crate::api) addresses: Vec<String>,
+    pub(in crate::api) keyspace: Option<Keyspace>,
+}
+
+/// An entry without its parameters and its fragment.
+struct Location<'a> {
+    /// The address as in [`AddressList`], or the description of its problem.
+    address: Result<String, String>,
+    /// The path after the port, unless it is empty or has only slashes.
+    path: Option<&'a str>,
 }
 
 /// Parses texts that each have any number of addresses.
@@ -27,16 +39,16 @@ pub(super) fn parse(texts: &[String]) -> Result<AddressList> {
     }
 
     let mut list = AddressList::default();
+    let mut index = 0;
     // Editors on Windows put a byte order mark at the start of a file.
-    let entries = text.trim_start_matches('\u{feff}').split(',');
-    let entries = entries.flat_map(|entry| {
-        let entries = split_at_spaces(entry);
+    for field in text.trim_start_matches('\u{feff}').split(',') {
+        let entries = split_at_spaces(field);
         // A word beside an address may be a password.
         let may_name_host = entries.len() == 1;
-        entries.into_iter().map(move |entry| (entry, may_name_host))
-    });
-    for (index, (entry, may_name_host)) in entries.enumerate() {
-        add_entry(&mut list, index, entry, may_name_host)?;
+        for entry in entries {
+            add_entry(&mut list, index, entry, may_name_host)?;
+            index += 1;
+        }
     }
     Ok(list)
 }
@@ -45,14 +57,12 @@ pub(super) fn parse(texts: &[String]) -> Result<AddressList> {
 fn add_entry(list: &mut AddressList, index: usize, entry: &str, may_name_host: bool) -> Result<()> {
     let (entry, fragment) = split(entry, '#');
     let (text, query) = split(entry, '?');
-    let (address, path) = if text.is_empty() && index > 0 {
-        // The parameters follow a trailing comma.
-        (Ok(None), None)
-    } else {
-        let (address, path) = address(text.trim(), may_name_host);
-        (address.map(Some), path)
-    };
-    let keyspaces = keyspaces(query.unwrap_or_default());
+    // An entry has no location if its parameters follow a trailing comma.
+    let has_location = index == 0 || !text.is_empty();
+    let location = has_location.then(|| parse_location(text.trim(), may_name_host));
+    let path = location.as_ref().and_then(|location| location.path);
+    let address = location.map(|location| location.address).transpose();
+    let keyspaces = parse_parameters(query.unwrap_or_default());
 
     let problems = [
         address.as_ref().err().cloned(),
@@ -74,11 +84,12 @@ fn add_entry(list: &mut AddressList, index: usize, entry: &str, may_name_host: b
 
     list.addresses.extend(address.unwrap_or_default());
     for keyspace in keyspaces.unwrap_or_default() {
-        list.keyspace = one_of(list.keyspace.take(), Some(keyspace))?;
+        list.keyspace = merge_keyspaces(list.keyspace.take(), Some(keyspace))?;
     }
     Ok(())
 }
 
+/// Splits at the first `separator`, if there is one.
 fn split(text: &str, separator: char) -> (&str, Option<&str>) {
     match text.split_once(separator) {
         Some((before, after)) => (before, Some(after)),
@@ -100,8 +111,7 @@ fn end_of_user(text: &str) -> Option<usize> {
 fn split_at_spaces(text: &str) -> Vec<&str> {
     let is_address = |text: &str| {
         let text = text.split(['?', '#']).next().unwrap_or_default();
-        let (parsed, _path) = address(text.trim(), false);
-        parsed.is_ok()
+        parse_location(text.trim(), false).address.is_ok()
     };
     let text = text.trim();
     let mut entries = Vec::new();
@@ -110,10 +120,10 @@ fn split_at_spaces(text: &str) -> Vec<&str> {
         let before = text[start..at].trim();
         let after = text[at..].trim_start();
         let word = after.split_whitespace().next().unwrap_or_default();
-        let is_within = before.is_empty()
-            || before.ends_with(['?', '&', '=']) && !is_address(word)
-            || before.ends_with("://")
-            || word.starts_with(['?', '&', '=', '#', '/']);
+        let continues_parameter = before.ends_with(['?', '&', '=']) && !is_address(word);
+        let is_at_punctuation =
+            before.ends_with("://") || word.starts_with(['?', '&', '=', '#', '/']);
+        let is_within = before.is_empty() || continues_parameter || is_at_punctuation;
         if !is_within && (is_address(before) || is_address(word)) {
             entries.push(before);
             start = at;
@@ -126,21 +136,26 @@ fn split_at_spaces(text: &str) -> Vec<&str> {
     entries
 }
 
-/// The address of one entry without its parameters, and its path.
-fn address(text: &str, may_name_host: bool) -> (Result<String, String>, Option<&str>) {
-    match without_scheme(text) {
+/// Parses an entry without its parameters. With `may_name_host`, a problem may repeat the host.
+fn parse_location(text: &str, may_name_host: bool) -> Location<'_> {
+    match split_scheme(text) {
         Ok((scheme, rest)) => {
             let (authority, path) = split(rest, '/');
-            let path = path.filter(|path| !path.trim_matches('/').is_empty());
             let checked = check_authority(authority, may_name_host);
-            (checked.map(|()| format!("{scheme}{authority}")), path)
+            Location {
+                address: checked.map(|()| format!("{scheme}{authority}")),
+                path: path.filter(|path| !path.trim_matches('/').is_empty()),
+            }
         }
-        Err(problem) => (Err(problem), None),
+        Err(problem) => Location {
+            address: Err(problem),
+            path: None,
+        },
     }
 }
 
-/// The scheme that must be kept, and the text after it.
-fn without_scheme(text: &str) -> Result<(&'static str, &str), String> {
+/// Splits a text after its scheme. The scheme is returned as [`HTTPS`], or else as an empty string.
+fn split_scheme(text: &str) -> Result<(&'static str, &str), String> {
     let Some((scheme, rest)) = text.split_once("://") else {
         let (first, rest) = text.split_at(text.find([':', '/']).unwrap_or(text.len()));
         let is_scheme = ["tikv", "http", "https"].contains(&&*first.to_ascii_lowercase());
@@ -156,7 +171,7 @@ fn without_scheme(text: &str) -> Result<(&'static str, &str), String> {
     let rest = rest.trim_start();
     match &*scheme.to_ascii_lowercase() {
         "tikv" if rest.contains("://") && !rest.to_ascii_lowercase().starts_with("tikv://") => {
-            without_scheme(rest)
+            split_scheme(rest)
         }
         "tikv" | "http" | "https" if rest.contains("://") => {
             Err("has two schemes; separate addresses with commas".into())
@@ -243,23 +258,23 @@ fn path_problem(path: &str) -> String {
     )
 }
 
-/// The keyspaces that the parameters name.
-fn keyspaces(query: &str) -> Result<Vec<Keyspace>, String> {
+/// Checks all parameters of an entry, and returns the keyspaces that they name.
+fn parse_parameters(query: &str) -> Result<Vec<Keyspace>, String> {
     let mut keyspaces = Vec::new();
     for parameter in query.split('&').filter(|it| !it.trim().is_empty()) {
-        let (name, given) = split(parameter, '=');
+        let (name, raw_value) = split(parameter, '=');
         let name = name.trim();
-        let value = given.unwrap_or_default().trim();
+        let value = raw_value.unwrap_or_default().trim();
         match name {
             // For client-go, this means no keyspace.
             "keyspaceName" if value.is_empty() => {}
             "keyspace" | "keyspaceName" => {
-                let keyspace = decode(value).filter(|name| is_keyspace_name(name));
-                keyspaces.push(Keyspace::from(&*keyspace.ok_or_else(|| {
-                    format!(
+                let Some(keyspace) = decode(value).filter(|it| is_keyspace_name(it)) else {
+                    return Err(format!(
                         "has no valid name after `{name}`; write `{name}=name`, and separate parameters with `&`"
-                    )
-                })?));
+                    ));
+                };
+                keyspaces.push(Keyspace::from(&*keyspace));
             }
             // A client never starts GC by itself, so both values are honoured.
             "disableGC" => {
@@ -268,7 +283,7 @@ fn keyspaces(query: &str) -> Result<Vec<Keyspace>, String> {
                     return Err("has an invalid value of `disableGC`; write true or false".into());
                 }
             }
-            _ if given.is_none() || name.is_empty() || !name.chars().all(is_plain) => {
+            _ if raw_value.is_none() || name.is_empty() || !name.chars().all(is_plain) => {
                 return Err(format!(
                     "has a parameter that is not name=value; {QUERY_HINT}"
                 ));
@@ -286,7 +301,8 @@ fn keyspaces(query: &str) -> Result<Vec<Keyspace>, String> {
     Ok(keyspaces)
 }
 
-/// PD decides which names exist. This only keeps a mistyped second parameter out of its error.
+/// Whether `name` may be sent to PD as the name of a keyspace. PD decides which names exist. This
+/// only rejects a name that has a second parameter in it, whose value PD's error would repeat.
 fn is_keyspace_name(name: &str) -> bool {
     !name.is_empty() && !name.contains(|c: char| c.is_whitespace() || "=;?/".contains(c))
 }
@@ -301,9 +317,9 @@ fn is_about_tls(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     let words = || name.split(['-', '_', '.']);
     let is_tls_word = |word| SUBJECTS.contains(&word) || QUALIFIERS.contains(&word);
-    name.starts_with("tls")
-        || name.starts_with("ssl")
-        || words().all(is_tls_word) && words().any(|word| SUBJECTS.contains(&word))
+    let has_tls_prefix = name.starts_with("tls") || name.starts_with("ssl");
+    let has_subject = words().any(|word| SUBJECTS.contains(&word));
+    has_tls_prefix || (has_subject && words().all(is_tls_word))
 }
 
 fn is_plain(character: char) -> bool {
@@ -325,10 +341,6 @@ fn decode(value: &str) -> Option<String> {
     }
     String::from_utf8(bytes).ok()
 }
-
-pub(super) const HTTPS: &str = "https://";
-const PORT_HINT: &str = "PD listens on port 2379 by default";
-const QUERY_HINT: &str = "only `keyspace`, `keyspaceName` and `disableGC` are known";
 
 #[cfg(test)]
 mod tests {

@@ -91,22 +91,25 @@ impl Barrier {
         std::mem::forget(restore);
 
         let (renewals, registration) = AbortHandle::new_pair();
-        let guard = gc.barriers.register(name, renewals.clone(), at, ttl);
+        let old_guard_name = gc.barriers.register(name, renewals.clone(), at, ttl);
         let gc = gc.without_deadline();
         let runtime = Runtime::new(gc.handle.driver.clone());
-        if let Some(guard) = guard {
+        // During a move, a second barrier has guarded the old timestamp. It is not needed any more.
+        if let Some(guard_name) = old_guard_name {
             let gc = gc.clone();
             let running = gc.handle.cluster.background.enter();
             runtime.spawn(async move {
+                // The permit delays other requests for this name, and closing waits for `running`.
                 let _held = (permit, running);
                 // If the removal fails, the barrier at the old timestamp expires.
-                let _ = gc.delete_barrier(&guard).await;
+                let _ = gc.delete_barrier(&guard_name).await;
             });
         }
 
-        let (leave_signal, until_left) = AbortHandle::new_pair();
-        let renew = Abortable::new(renew(gc.clone(), name.to_owned(), at, ttl), until_left);
-        runtime.spawn(Abortable::new(renew, registration));
+        let (leave_signal, leave_registration) = AbortHandle::new_pair();
+        let renewal_loop = renew(gc.clone(), name.to_owned(), at, ttl);
+        let until_left = Abortable::new(renewal_loop, leave_registration);
+        runtime.spawn(Abortable::new(until_left, registration));
         Ok(Barrier {
             gc,
             name: name.to_owned(),

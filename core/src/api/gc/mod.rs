@@ -185,8 +185,9 @@ impl Gc {
     pub async fn barrier(&self, name: &str, at: Timestamp, ttl: Duration) -> Result<Barrier> {
         let gc = self.collector.for_steps().with_one_deadline();
         let set = counted!(self.collector.handle, "set_gc_barrier", UNLIMITED, |_| {
-            let set = Barrier::set(gc.clone(), name, at, ttl).await;
-            if let Err(Error::Pd { .. }) = set
+            let result = Barrier::set(gc.clone(), name, at, ttl).await;
+            // If PD has refused a barrier below the safe point, the error names that safe point.
+            if let Err(Error::Pd { .. }) = result
                 && let Ok(safe_point) = gc.state().await.map(|state| state.txn_safe_point)
                 && safe_point > at
             {
@@ -195,7 +196,7 @@ impl Gc {
                     safe_point,
                 });
             }
-            set
+            result
         });
         set.await
     }
@@ -303,13 +304,16 @@ impl Gc {
         let mut gc = self.collector.for_steps().with_one_deadline();
         let driver = gc.handle.driver.clone();
         let count_failure = |step| driver.measure(&AdminMeasure::DestroyRangeFailed(step).into());
-        let stores = Regions::new(gc.handle.clone()).stores().await;
-        let stores = stores.inspect_err(|_| count_failure("get_stores"))?;
-        let stores = stores.iter().filter(|store| store.engine == Engine::Tikv);
+        let listed = Regions::new(gc.handle.clone()).stores().await;
+        if listed.is_err() {
+            count_failure("get_stores");
+        }
+        let stores = listed?;
+        let tikv_stores = stores.iter().filter(|store| store.engine == Engine::Tikv);
 
         let config = &mut gc.handle.options_mut().config;
         Arc::make_mut(config).requests.range_timeout = DESTROY_TIMEOUT;
-        let requests = stores.map(|store| destroy_on(&gc, call, store.id, &range));
+        let requests = tikv_stores.map(|store| destroy_on(&gc, call, store.id, &range));
         let results = join_all(requests).await;
         for result in &results {
             if result.is_err() {

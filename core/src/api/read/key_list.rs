@@ -13,20 +13,23 @@ use crate::txn::snapshot::{ReadValue, SnapshotReader, ValueRequest};
 /// Keys in the caller's order.
 pub(crate) struct KeyList {
     bytes: Bytes,
-    keys: Vec<Range<usize>>,
+    /// The position of each key in `bytes`.
+    spans: Vec<Range<usize>>,
 }
 
 impl<K: AsRef<[u8]>> FromIterator<K> for KeyList {
     fn from_iter<I: IntoIterator<Item = K>>(keys: I) -> Self {
+        let keys = keys.into_iter();
         let mut bytes = Vec::new();
-        let keys = keys.into_iter().map(|key| {
+        let mut spans = Vec::with_capacity(keys.size_hint().0);
+        for key in keys {
             let start = bytes.len();
             bytes.extend_from_slice(key.as_ref());
-            start..bytes.len()
-        });
+            spans.push(start..bytes.len());
+        }
         KeyList {
-            keys: keys.collect(),
             bytes: bytes.into(),
+            spans,
         }
     }
 }
@@ -55,8 +58,8 @@ impl KeyList {
 
     /// Returns the sorted, deduplicated keys, and each input key's index among them.
     pub(crate) fn into_distinct(self) -> (Vec<Key>, Vec<usize>) {
-        let mut indexes = vec![0; self.keys.len()];
-        let mut distinct = Vec::with_capacity(self.keys.len());
+        let mut indexes = vec![0; self.spans.len()];
+        let mut distinct = Vec::with_capacity(self.spans.len());
         let is_same = |a: &SortedKey, b: &SortedKey| {
             a.head == b.head && self.key(a.index) == self.key(b.index)
         };
@@ -64,19 +67,19 @@ impl KeyList {
             for entry in same {
                 indexes[entry.index] = distinct.len();
             }
-            distinct.push(self.bytes.slice(self.keys[same[0].index].clone()).into());
+            distinct.push(self.bytes.slice(self.spans[same[0].index].clone()).into());
         }
         (distinct, indexes)
     }
 
     fn sorted(&self) -> Vec<SortedKey> {
-        let keys = (0..self.keys.len()).map(|index| self.key(index));
+        let keys = (0..self.spans.len()).map(|index| self.key(index));
         let prefix = keys.reduce(|a, b| &a[..common_prefix_len(a, b)]);
         let entry = |index| SortedKey {
             head: head_of(&self.key(index)[prefix.map_or(0, <[u8]>::len)..]),
             index,
         };
-        let mut entries: Vec<SortedKey> = (0..self.keys.len()).map(entry).collect();
+        let mut entries: Vec<SortedKey> = (0..self.spans.len()).map(entry).collect();
         entries.sort_unstable_by_key(|entry| entry.head);
         for same_head in entries.chunk_by_mut(|a, b| a.head == b.head) {
             same_head.sort_unstable_by_key(|entry| self.key(entry.index));
@@ -85,7 +88,7 @@ impl KeyList {
     }
 
     fn key(&self, index: usize) -> &[u8] {
-        &self.bytes[self.keys[index].clone()]
+        &self.bytes[self.spans[index].clone()]
     }
 }
 
@@ -96,21 +99,25 @@ pub(crate) fn in_caller_order<T: Clone>(
     indexes: Vec<usize>,
 ) -> Vec<Option<T>> {
     let has_duplicates = values.len() < indexes.len();
-    let value = |index: usize| {
-        if has_duplicates {
+    let mut ordered = Vec::with_capacity(indexes.len());
+    for index in indexes {
+        let value = if has_duplicates {
             values[index].clone()
         } else {
             values[index].take()
-        }
-    };
-    indexes.into_iter().map(value).collect()
+        };
+        ordered.push(value);
+    }
+    ordered
 }
 
 /// The first eight bytes, padded with zeros.
 fn head_of(bytes: &[u8]) -> u64 {
     match bytes.first_chunk() {
         Some(head) => u64::from_be_bytes(*head),
-        None => (bytes.iter().rev()).fold(0, |head, byte| head >> 8 | u64::from(*byte) << 56),
+        None => bytes
+            .iter()
+            .rfold(0, |head, byte| (head >> 8) | (u64::from(*byte) << 56)),
     }
 }
 

@@ -31,8 +31,8 @@ impl Update {
         Update::Put(value.into())
     }
 
-    /// Its write, if it has one. A deletion has no value.
-    fn into_write(self) -> Option<Option<Value>> {
+    /// The write in the form of a group's queue: `None` for no write, `Some(None)` for a deletion.
+    pub(super) fn into_write(self) -> Option<Option<Value>> {
         match self {
             Update::Put(value) => Some(Some(value)),
             Update::Delete => Some(None),
@@ -53,22 +53,44 @@ pub struct Updated {
     pub committed: Committed,
 }
 
-impl Updated {
-    /// The result of a closure that got `previous`. Without a write, it has no commit of its own.
-    fn new(previous: Option<Bytes>, write: Option<Option<Value>>, committed: Committed) -> Self {
-        match write {
-            Some(value) => Updated {
+/// One successful run of the closure of an update.
+struct ClosureRun {
+    /// The value that the closure got.
+    previous: Option<Bytes>,
+    decision: Update,
+}
+
+impl ClosureRun {
+    /// The result of a call whose last run this is. Without a write, it has no commit of its own.
+    fn into_updated(self, committed: Committed) -> Updated {
+        let ClosureRun { previous, decision } = self;
+        match decision {
+            Update::Put(value) => Updated {
                 previous,
-                value: value.map(Value::into_bytes),
+                value: Some(value.into_bytes()),
                 committed,
             },
-            None => Updated {
+            Update::Delete => Updated {
+                previous,
+                value: None,
+                committed,
+            },
+            Update::Keep => Updated {
                 value: previous.clone(),
                 previous,
                 committed: Committed::default(),
             },
         }
     }
+}
+
+/// The outcome of an update that has tried to join a group.
+enum GroupOutcome<E> {
+    Updated(Updated),
+    /// The last run of the closure has returned this error.
+    ClosureFailed(E),
+    /// The update needs a transaction of its own.
+    RunAlone,
 }
 
 /// Prints the values as [`Value`]s, which can be redacted.
@@ -166,69 +188,84 @@ impl TransactionClient {
         let change = &Mutex::new(change);
         let call = counted!(self.handle.driver, "update", |io| {
             let mut grouped = GroupedCall::begin(self, key, None);
-            if let Some(call) = &mut grouped
-                && call.has_queue()
-                && let Some(updated) = Box::pin(update_in_group(call, io, change)).await?
+            if let Some(grouped) = &mut grouped
+                && grouped.has_queue()
             {
-                return Ok(updated);
+                match Box::pin(update_in_group(grouped, io, change)).await? {
+                    GroupOutcome::Updated(updated) => return Ok(Ok(updated)),
+                    GroupOutcome::ClosureFailed(error) => return Ok(Err(error)),
+                    GroupOutcome::RunAlone => {}
+                }
             }
+
             let mut body = |txn: Transaction| async move {
                 txn.stop_caching();
                 let previous = txn.get(key).await?;
                 let Some(value) = change.lock()(previous.clone())?.into_write() else {
-                    return Ok::<_, E>((previous, None));
+                    let decision = Update::Keep;
+                    return Ok::<_, E>(ClosureRun { previous, decision });
                 };
                 // The value is moved in and out, since its first clone would allocate.
                 let writes = [(key.clone(), value)];
                 txn.write(&writes, WriteIntent::Overwrite).await?;
                 let [(_, value)] = writes;
-                Ok((previous, Some(value)))
+                let decision = value.map_or(Update::Delete, Update::Put);
+                Ok(ClosureRun { previous, decision })
             };
             // The write depends only on the version at the start timestamp, and is committed above
             // it.
             let options = TransactionOptions::optimistic().causal_consistency(true);
-            let ended = self.run_attempts(io, &options, CallKind::Optimistic, None, &mut body);
-            Ok(ended.await?.map(|((previous, write), committed)| {
-                if let Some(call) = grouped {
-                    call.count_alone(committed);
-                }
-                Updated::new(previous, write, committed)
-            }))
+            let attempts = self.run_attempts(io, &options, CallKind::Optimistic, None, &mut body);
+            let (last_run, committed) = match attempts.await? {
+                Ok(finished) => finished,
+                Err(error) => return Ok(Err(error)),
+            };
+            if let Some(grouped) = grouped {
+                grouped.count_alone(committed);
+            }
+            Ok(Ok(last_run.into_updated(committed)))
         });
+        // The outer result is that of the call, and the inner one that of the closure.
         Box::pin(call).await?
     }
 }
 
-/// Runs an update as a member of groups. Returns `None` if it is to run alone. The inner result is
-/// that of `change`.
+/// Runs an update as a member of groups.
 async fn update_in_group<E>(
     call: &mut GroupedCall<'_>,
     io: &Io<'_>,
     change: &Mutex<impl FnMut(Option<Bytes>) -> Result<Update, E>>,
-) -> Result<Option<Result<Updated, E>>> {
+) -> Result<GroupOutcome<E>> {
     let Some(member) = call.join(io, MemberWork::Update).await? else {
-        return Ok(None);
+        return Ok(GroupOutcome::RunAlone);
     };
     let mut last_run = None;
     let committed = loop {
-        let (previous, is_committed) = match member.next_step().await {
+        match member.next_step().await {
             MemberStep::Run {
-                value,
+                value: previous,
                 is_committed,
-            } => (value, is_committed),
-            MemberStep::Alone => return Ok(None),
-            MemberStep::Done(ended) => break ended?,
-        };
-        let decision = change.lock()(previous.clone()).map(Update::into_write);
-        let write = decision.as_ref().ok().cloned().flatten();
-        last_run = Some((previous, decision));
-        if is_committed && write.is_none() {
-            break Committed::default();
+            } => {
+                let returned = change.lock()(previous.clone());
+                // A closure that has failed writes nothing.
+                let to_commit = returned.as_ref().map_or(Update::Keep, Update::clone);
+                last_run = Some(returned.map(|decision| ClosureRun { previous, decision }));
+                // A call that has read a committed value and writes nothing needs no commit.
+                if is_committed && matches!(to_commit, Update::Keep) {
+                    break Committed::default();
+                }
+                member.decide(to_commit);
+            }
+            MemberStep::Alone => return Ok(GroupOutcome::RunAlone),
+            MemberStep::Done(result) => break result?,
         }
-        member.decide(write);
     };
-    Ok(last_run.map(|(previous, decision)| {
-        let write = decision.inspect_err(|_| io.end_as(CallResult::Invalid))?;
-        Ok(Updated::new(previous, write, committed))
-    }))
+    Ok(match last_run {
+        Some(Ok(run)) => GroupOutcome::Updated(run.into_updated(committed)),
+        Some(Err(error)) => {
+            io.end_as(CallResult::Invalid);
+            GroupOutcome::ClosureFailed(error)
+        }
+        None => GroupOutcome::RunAlone,
+    })
 }

@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 
 use super::own_writes::Fetched;
 use super::plan::Requests;
-use super::source::{Part, ScanSource};
+use super::source::{Part, PartRows, ScanSource};
 use super::timer::UNPOLLED;
 use crate::api::runtime::Runtime;
 use crate::backoff::budget;
@@ -59,6 +59,13 @@ pub(super) struct FetchWaiter {
     pub(super) has_waited: AtomicBool,
 }
 
+impl FetchWaiter {
+    /// Whether the request has timed out at the deadline of a dropped call, and is to be retried.
+    fn is_retried_timeout(&self, fetched: &Result<Fetched>) -> bool {
+        matches!(fetched, Err(Error::DeadlineExceeded(_))) && self.is_abandoned.load(Relaxed)
+    }
+}
+
 impl Fetcher {
     /// Counts a call that fails although its rows were fetched.
     pub(super) fn count_failure(&self, error: &Error, reverse: bool) {
@@ -97,29 +104,23 @@ impl Fetcher {
             io.set_variant(cursor.reverse);
             io.mark_scan();
             let mut call = Call::new(io, &call_options, budget::READ_MS).with_deadline(deadline);
-            let dropped = OnDrop(|| {
+            // Unless a call has waited long for it, a dropped request is no sign of an outage.
+            let on_cancel = OnDrop(|| {
                 if !shared_waiter.has_waited.load(Relaxed) {
                     io.expect_wait(true);
                 }
             });
             let fetched = source.page(&mut call, cursor, part, requests).await;
-            std::mem::forget(dropped);
+            std::mem::forget(on_cancel);
 
-            // No call receives these errors.
-            let is_timeout = matches!(fetched, Err(Error::DeadlineExceeded(_)));
-            if is_prefetch && fetched.is_err()
-                || is_timeout && shared_waiter.is_abandoned.load(Relaxed)
-            {
+            // No call receives these errors, so they are left out of the metrics of calls.
+            let is_failed_prefetch = is_prefetch && fetched.is_err();
+            if is_failed_prefetch || shared_waiter.is_retried_timeout(&fetched) {
                 io.mark_step();
                 return fetched;
             }
-
-            // If the earlier request has left no time for this one, its error is the cause.
-            let is_brief = || io.now().since(io.began()) <= UNPOLLED;
-            let lacks_cause =
-                matches!(&fetched, Err(Error::DeadlineExceeded(it)) if it.last.is_none());
             match earlier_error {
-                Some(cause) if lacks_cause || (is_timeout && is_brief()) => Err(*cause),
+                Some(cause) if is_unexplained_timeout(io, &fetched) => Err(*cause),
                 _ => fetched,
             }
         }));
@@ -140,6 +141,7 @@ impl Fetcher {
 
     /// Polls the page request. Returns `None` if the page must be fetched again, as after a failed
     /// prefetch: its error may be outdated, and its deadline is earlier than the caller's.
+    /// `is_new` is set for the first poll of the request.
     pub(super) fn poll(
         &mut self,
         cx: &mut Context<'_>,
@@ -159,8 +161,7 @@ impl Fetcher {
             self.fetch = Some(fetch);
             return Poll::Pending;
         };
-        let is_timeout = matches!(fetched, Err(Error::DeadlineExceeded(_)));
-        if fetch.is_prefetch || is_timeout && fetch.waiter.is_abandoned.load(Relaxed) {
+        if fetch.is_prefetch || fetch.waiter.is_retried_timeout(&fetched) {
             self.unreturned_error = fetched.as_ref().err().cloned().map(Box::new);
             return Poll::Ready(Ok(fetched.ok()));
         }
@@ -224,7 +225,10 @@ impl Fetcher {
             let mut call = Call::new(&io, &options, budget::READ_MS).with_deadline(deadline);
             let page = source.read(&mut call, &mut cursor, limit).await?;
             arrival.get_or_init(|| io.now());
-            Ok((page, cursor))
+            Ok(PartRows {
+                page,
+                after: cursor,
+            })
         }));
         Part {
             keys,
@@ -234,4 +238,13 @@ impl Fetcher {
             result: Mutex::new(result),
         }
     }
+}
+
+/// Whether the request of `io` has timed out without a cause, or almost at once. Then an earlier
+/// request has left no time for it, and the error of that request is the better one to return.
+fn is_unexplained_timeout(io: &Io<'_>, fetched: &Result<Fetched>) -> bool {
+    let Err(Error::DeadlineExceeded(exceeded)) = fetched else {
+        return false;
+    };
+    exceeded.last.is_none() || io.now().since(io.began()) <= UNPOLLED
 }

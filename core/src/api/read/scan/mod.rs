@@ -36,7 +36,7 @@ pub(crate) use self::position::ScanPosition;
 pub(crate) use self::recording::ScanRecording;
 use self::rows::{Returned, ScanRows};
 pub(crate) use self::source::ScanSource;
-use self::timer::{ScanTimer, UNPOLLED};
+use self::timer::{PreviousCall, ScanTimer, UNPOLLED};
 use crate::base::{Counted, Instant, KeyRange, KvPair, Result};
 use crate::call::CallOptions;
 use crate::dispatch::{Page, ScanCursor};
@@ -157,9 +157,9 @@ impl Scan {
         self
     }
 
-    /// Makes the first requests small, if so many rows will probably be enough.
+    /// Makes the first requests small, because the caller will probably stop after `rows` rows.
     pub(crate) fn expecting(mut self, rows: usize) -> Self {
-        self.plan.expected = rows;
+        self.plan.expected_rows = rows;
         self
     }
 
@@ -177,8 +177,8 @@ impl Scan {
 
     /// Returns at most `rows` rows.
     pub fn limit(mut self, rows: usize) -> Self {
-        self.rows.left = rows;
-        self.plan.page_size.set_limit(rows);
+        self.rows.remaining_limit = rows;
+        self.plan.page_size.set_scan_limit(rows);
         self
     }
 
@@ -213,7 +213,7 @@ impl Scan {
     /// cannot exceed 4 GiB, and a page that is sized automatically shrinks only after
     /// [`try_next`](Self::try_next) has returned an error.
     pub fn page_size(mut self, rows: u32) -> Self {
-        self.plan.page_size.set(rows);
+        self.plan.page_size.set_fixed(rows);
         self
     }
 
@@ -296,11 +296,11 @@ impl Scan {
     /// Starts a new timeout, even if the last call was dropped.
     #[inline]
     fn begin_call(&mut self) {
-        let is_retried = self.timer.on_call(self.fetcher.call_options.timeout);
-        if let Some(is_retried) = is_retried
+        let previous = self.timer.on_call(self.fetcher.call_options.timeout);
+        if let PreviousCall::Dropped { retries_request } = previous
             && let Some(fetch) = &self.fetcher.fetch
         {
-            fetch.waiter.is_abandoned.store(is_retried, Relaxed);
+            fetch.waiter.is_abandoned.store(retries_request, Relaxed);
         }
     }
 
@@ -385,6 +385,7 @@ impl Scan {
         Ok(rows)
     }
 
+    /// Makes all further pages part of one call, so that one timeout covers them.
     pub(crate) fn in_one_call(mut self) -> Self {
         self.begin_call();
         if !self.plan.keeps_parts() {
@@ -401,7 +402,7 @@ impl Scan {
         cx: &mut Context<'_>,
         take: impl FnOnce(&mut ScanRows) -> Option<T>,
     ) -> Poll<Result<Option<T>>> {
-        if self.rows.left == 0 {
+        if self.rows.remaining_limit == 0 {
             return Poll::Ready(Ok(None));
         }
         loop {
@@ -431,7 +432,9 @@ impl Scan {
             self.rows.rewind = None;
         }
 
-        let wants_more = self.plan.wants_prefetch(self.rows.buffered, self.rows.left);
+        let wants_more = self
+            .plan
+            .wants_prefetch(self.rows.buffered, self.rows.remaining_limit);
         if wants_more && !self.cursor.done && self.fetcher.unreturned_error.is_none() {
             // A prefetch returns no error, so the rows just taken are not lost.
             let _ = self.poll_fetch(cx, FetchTiming::Prefetch);
@@ -449,10 +452,10 @@ impl Scan {
             return Ok(());
         }
         let rows = rows.unwrap_or_else(|| Page::owned(Vec::new()));
-        let recorded = recording.add_rows(&rows, &self.cursor, self.rows.left);
+        let recorded = recording.add_rows(&rows, &self.cursor, self.rows.remaining_limit);
         if let Err(error) = &recorded {
             // Otherwise the next call could report the end of a limited scan, instead of the error.
-            self.rows.left += rows.len();
+            self.rows.remaining_limit += rows.len();
             self.fetcher.count_failure(error, self.cursor.reverse);
         }
         recorded
@@ -500,15 +503,15 @@ impl Scan {
 
     /// Fetches a page, or passes keys that need no request.
     fn poll_fetch(&mut self, cx: &mut Context<'_>, timing: FetchTiming) -> Poll<Result<()>> {
-        let missing = self.rows.missing();
+        let wanted_rows = self.rows.wanted_rows();
         let is_new = self.fetcher.fetch.is_none();
         if is_new {
             let txn = self.fetcher.source.txn();
-            if let Some((after, mark)) = txn.and_then(|txn| txn.skip_emptied(&self.cursor)) {
-                self.advance(after, Some(mark));
+            if let Some(skip) = txn.and_then(|txn| txn.emptied_keys_at(&self.cursor)) {
+                self.advance(skip.after, Some(skip.mark));
                 return Poll::Ready(Ok(()));
             }
-            self.start_fetch(missing, timing);
+            self.start_fetch(wanted_rows, timing);
         }
 
         let fetcher = &mut self.fetcher;
@@ -527,7 +530,7 @@ impl Scan {
 
         if let Some(fetched) = fetched? {
             self.advance(fetched.cursor, fetched.mark);
-            self.plan.on_page(fetched.facts, missing);
+            self.plan.on_page(fetched.facts, wanted_rows);
             if let Some(recording) = &mut self.recording {
                 recording.on_fetched(&fetched.page, fetched.own_rows, &self.cursor);
             }
@@ -537,7 +540,7 @@ impl Scan {
     }
 
     /// Creates the request for the next page, and starts those for the regions ahead.
-    fn start_fetch(&mut self, missing: usize, timing: FetchTiming) {
+    fn start_fetch(&mut self, wanted_rows: usize, timing: FetchTiming) {
         let fetcher = &mut self.fetcher;
         let now = fetcher.driver.now();
         let deadline = self.timer.on_request(&fetcher.call_options, now);
@@ -548,14 +551,32 @@ impl Scan {
             fetcher.call_options.deadline(now).or(deadline)
         };
 
-        let mut requests = self.plan.next(missing);
+        let mut requests = self.plan.next(wanted_rows);
         match self.share.as_ref().map(|share| share.load(Relaxed)) {
             Some(0 | 1) => requests.parts = 0,
             Some(share) => requests.parts = requests.parts.min(share),
             None => {}
         }
+        // `start` takes the first part if it covers the cursor, so the parts are started first.
         fetcher.look_ahead(&self.cursor, requests, parts_deadline);
         fetcher.start(&self.cursor, requests, deadline, timing);
+    }
+
+    /// Discards the parts if one of them arrived so long ago that it may miss recent writes.
+    #[inline]
+    fn discard_stale_parts(&mut self) {
+        let fetcher = &self.fetcher;
+        let mut arrivals = fetcher
+            .parts
+            .iter()
+            .filter_map(|part| part.arrived_at.get());
+        let is_stale = |arrived_at: &Instant| fetcher.driver.now().since(*arrived_at) > UNPOLLED;
+        if !self.plan.keeps_parts() && arrivals.any(is_stale) {
+            self.fetcher.parts = [].into();
+            // A slow store also makes parts this old, and would do so again, so the scan stops
+            // reading ahead.
+            self.plan.pages_ahead = Some(0);
+        }
     }
 }
 
@@ -568,16 +589,9 @@ impl Stream for Scan {
             return Poll::Ready(None);
         }
 
-        let now = || scan.fetcher.driver.now();
-        let parts = &mut scan.fetcher.parts;
-        let mut arrivals = parts.iter().filter_map(|part| part.arrived_at.get());
-        if !scan.plan.keeps_parts() && arrivals.any(|at| now().since(*at) > UNPOLLED) {
-            // These parts may miss recent writes. A slow store also makes parts this old, and would
-            // do so again, so the scan stops reading ahead.
-            *parts = [].into();
-            scan.plan.pages_ahead = Some(0);
-        }
-        if scan.timer.on_poll(now) {
+        scan.discard_stale_parts();
+        let is_new_call = scan.timer.on_poll(|| scan.fetcher.driver.now());
+        if is_new_call {
             scan.begin_call();
         }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::page_size::{saturate, writes_ahead};
+use super::page_size::{saturate, writes_to_inspect};
 use super::plan::{PageFacts, Requests};
 use super::recording::{record_hidden, written_keys};
 use crate::api::call_errors::CallErrors;
@@ -17,8 +17,8 @@ use crate::txn::snapshot::{LockedRows, SnapshotReader};
 
 /// Fewer deleted rows than this are read like any others.
 const SKIPPED_ROWS_MIN: usize = 8;
-/// The most sampled scans for one page. The first shows which deletions are distant, and the second
-/// leaves them out.
+/// The maximum number of sampled scans for one page. If the first ends before the last deletion,
+/// the second checks only the deletions that the first has covered.
 const SAMPLES_MAX: usize = 2;
 /// The rows of a sample: the first deleted row, and the row that follows the deletions.
 const SAMPLE_ROWS: u32 = 2;
@@ -46,6 +46,14 @@ pub(super) struct Fetched {
     pub(super) mark: Option<UndoMark>,
     /// The rows that are writes of the transaction, if that is serializable.
     pub(super) own_rows: Vec<Key>,
+}
+
+/// A step over keys that earlier scans of the transaction have found deleted.
+pub(super) struct EmptiedKeys {
+    /// The position after those keys.
+    pub(super) after: ScanCursor,
+    /// The writes of the transaction that the step depends on.
+    pub(super) mark: UndoMark,
 }
 
 /// A sequence of stored rows that the transaction has locked and deleted.
@@ -85,15 +93,22 @@ impl TxnSource {
             record_hidden(read_set, &buffer, page);
         }
 
-        let merged = overlay(&buffer, before, &mut fetched.cursor, page, requests.wanted);
+        let merged_mark = overlay(
+            &buffer,
+            before,
+            &mut fetched.cursor,
+            page,
+            requests.wanted_rows,
+        );
         if self.read_set.is_some() {
             fetched.own_rows = written_keys(&buffer, page);
         }
-        // An undo since rows were skipped must still be noticed.
+        // `skip_deleted` may have set a mark. If those writes were undone since, the mark must
+        // stay, so that the scan notices the undo and reads these keys again.
         if fetched.mark.is_some_and(|mark| buffer.is_undone(mark)) {
             return Vec::new();
         }
-        fetched.mark = merged;
+        fetched.mark = merged_mark;
 
         if self.is_reusable() && buffer.has_deletions() {
             let gap = first_gap(before, &fetched.cursor, page);
@@ -101,19 +116,33 @@ impl TxnSource {
             buffer.add_emptied(self.reads.version(), &gap, has_writes);
         }
         if page.is_empty() && facts.stored > 0 {
-            let region = fetched.cursor.cached_part(self.reads.cluster(), now);
-            let next = region.unwrap_or_else(|| fetched.cursor.rest.clone());
-            let ahead = in_order(buffer.iter(next), before.reverse);
-            let ahead = ahead.take(writes_ahead(facts.stored));
-            facts.deletions_ahead = Some(ahead.filter(Entry::is_delete).count());
+            let deletions = self.deletions_ahead(&buffer, &fetched.cursor, facts.stored, now);
+            facts.deletions_ahead = Some(deletions);
         }
 
-        if !requests.keys_first {
-            return Vec::new();
+        if requests.keys_first {
+            unwritten_keys(&buffer, page)
+        } else {
+            Vec::new()
         }
-        let is_stored = |key: &Key| buffer.lookup(key) == Ok(Overlay::Unknown);
-        let keys = (0..page.len()).filter_map(|index| page.key(index));
-        keys.filter(is_stored).collect()
+    }
+
+    /// Counts the buffered deletions that follow a page of `deleted_rows` deleted rows, which has
+    /// ended at `cursor`. If the next region is cached, only its keys count.
+    fn deletions_ahead(
+        &self,
+        buffer: &MemBuffer,
+        cursor: &ScanCursor,
+        deleted_rows: usize,
+        now: Instant,
+    ) -> usize {
+        let region_part = cursor.cached_part(self.reads.cluster(), now);
+        let range = region_part.unwrap_or_else(|| cursor.rest.clone());
+        let writes = in_order(buffer.iter(range), cursor.reverse);
+        writes
+            .take(writes_to_inspect(deleted_rows))
+            .filter(Entry::is_delete)
+            .count()
     }
 
     /// Lets a scan for update step over the rows that the transaction has locked and deleted, in a
@@ -125,11 +154,11 @@ impl TxnSource {
         call: &mut Call<'_>,
         fetched: &mut Fetched,
     ) -> Result<bool> {
-        // The rows are certain only while they are locked. If a lock was lost unnoticed and its row
-        // deleted, this passes one row too many; the commit then fails.
         let reads = &self.reads;
         let now = call.now();
         let reverse = fetched.cursor.reverse;
+        // The rows are certain only while they are locked. If a lock was lost unnoticed and its row
+        // deleted, this passes one row too many; the commit then fails.
         let protect_rows =
             |locks: &TxnLocks| locks.for_update_ts() <= reads.version() && !locks.have_expired(now);
         let are_rows_certain = self.is_exact && self.locks.as_deref().is_some_and(protect_rows);
@@ -150,6 +179,8 @@ impl TxnSource {
 
             let covered = after.covered_since(&fetched.cursor);
             let is_passed = covered.contains(&last);
+            // The sample has every `count`-th row. Any other row between the deletions makes `last`
+            // the second sampled row, or ends the sample before `last`.
             let is_complete = is_passed && page.key(0) == Some(first) && page.key(1) != Some(last);
             fetched.facts.has_skipped = Some(is_complete);
             if is_complete {
@@ -164,9 +195,8 @@ impl TxnSource {
         Ok(false)
     }
 
-    /// The cursor after the keys that earlier scans of the transaction have found deleted, if it is
-    /// at such keys. Also returns the writes that this depends on.
-    pub(super) fn skip_emptied(&self, cursor: &ScanCursor) -> Option<(ScanCursor, UndoMark)> {
+    /// The keys at `cursor` that earlier scans of the transaction have found deleted, if any.
+    pub(super) fn emptied_keys_at(&self, cursor: &ScanCursor) -> Option<EmptiedKeys> {
         if !self.is_reusable() {
             return None;
         }
@@ -184,9 +214,12 @@ impl TxnSource {
 
         let mut after = cursor.clone();
         after.advance(&part, None, false);
-        // No region has ended.
+        // `advance` has counted the end of a region, but the scan has only skipped keys.
         after.listing = cursor.listing;
-        Some((after, mark_all_writes(&buffer)))
+        Some(EmptiedKeys {
+            after,
+            mark: mark_all_writes(&buffer),
+        })
     }
 }
 
@@ -201,7 +234,7 @@ fn overlay(
     before: &ScanCursor,
     after: &mut ScanCursor,
     page: &mut Page,
-    wanted: usize,
+    wanted_rows: usize,
 ) -> Option<UndoMark> {
     let covered = after.covered_since(before);
     let has_writes = buffer.iter(covered.clone()).next().is_some();
@@ -214,15 +247,22 @@ fn overlay(
         };
         let stored = std::mem::replace(page, Page::owned(Vec::new()));
         let merged = merge_writes(written.filter_map(Entry::to_write), stored, direction);
-        *page = Page::owned(merged.take(wanted).collect());
+        *page = Page::owned(merged.take(wanted_rows).collect());
     }
-    if page.len() >= wanted {
+    if page.len() >= wanted_rows {
         // Rows may have been left out.
-        page.truncate(wanted);
+        page.truncate(wanted_rows);
         *after = before.clone();
         after.advance(&covered, page.last_key(), true);
     }
     has_writes.then(|| buffer.undo_mark(&covered))
+}
+
+/// The keys of a page that the transaction has not written, so that their values are in TiKV.
+fn unwritten_keys(buffer: &MemBuffer, page: &Page) -> Vec<Key> {
+    let keys = (0..page.len()).filter_map(|index| page.key(index));
+    keys.filter(|key| buffer.lookup(key) == Ok(Overlay::Unknown))
+        .collect()
 }
 
 /// The keys that a merged page covered before its first row.
@@ -247,9 +287,9 @@ fn in_order(mut entries: Iter<'_>, reverse: bool) -> impl Iterator<Item = Entry<
 
 /// The stored rows at the start of `part` that the transaction has locked and deleted, if there are
 /// at least [`SKIPPED_ROWS_MIN`].
-fn locked_deletions(own: &MemBuffer, part: KeyRange, reverse: bool) -> Option<LockedDeletions> {
+fn locked_deletions(buffer: &MemBuffer, part: KeyRange, reverse: bool) -> Option<LockedDeletions> {
     let is_stored = |it: &Entry<'_>| it.flags().contains(KeyFlags::LOCKED_VALUE_EXISTS);
-    let ahead = in_order(own.iter_with_flags(part), reverse);
+    let ahead = in_order(buffer.iter_with_flags(part), reverse);
     let rows = ahead.filter(|it| is_stored(it) || it.to_write().is_some());
     let deleted = rows.take_while(|it| it.is_delete() && it.flags().is_locked());
     let mut stored = deleted.filter(is_stored);

@@ -11,9 +11,9 @@
 
 use crate::base::config::PageSizing;
 
-/// The default of `requests.page_size`. A limit up to it is small.
+/// The default of `requests.page_size`. A scan limit of at most this many rows counts as small.
 pub(super) const DEFAULT_ROWS: u32 = 256;
-/// The first page of a scan that knows neither the size of its rows nor a small limit.
+/// The rows of the first page, if their size is unknown and the scan has no small limit.
 const PROBE_ROWS: u32 = 32;
 /// The expected size of a page that is sized by bytes.
 const PAGE_BYTES: usize = 4 << 20;
@@ -21,75 +21,79 @@ const PAGE_BYTES: usize = 4 << 20;
 const PREDICTED_PER_ROW: usize = 16;
 /// A page exceeds all rows before it by at most this many, since large rows may follow small ones.
 const GROWTH_ROWS_MAX: usize = 480;
-/// After a page of deleted rows, each of them lets the next request step over this many more.
-const SKIPPED_PER_ROW: usize = 128;
+/// The number of buffered writes that are inspected for further deletions, for each row of a page
+/// that had only deleted rows.
+const INSPECTED_WRITES_PER_ROW: usize = 128;
 /// Among deleted rows, a scan requests values for up to this many times its small limit.
 const VALUES_PER_LIMIT: usize = 4;
 /// Among deleted rows, a scan may request this many values however small its limit is.
 const VALUES_MIN: usize = 256;
 /// TiKV allocates memory for the whole row limit of a request.
 const PAGE_ROWS_MAX: u32 = 65_536;
-/// One request reads a limit of up to this many first pages.
+/// A call that collects all rows requests them at once if they fit in this many first pages.
 const PAGES_AT_ONCE: u32 = 4;
 /// The maximum number of times that the page size doubles.
 const DOUBLINGS_MAX: u32 = 4;
-/// Pages with more bytes do not grow.
+/// The page size doubles only after a page of at most this many bytes.
 const GROWING_PAGE_BYTES: usize = 512 * 1024;
-/// After a larger page, the next one has as few rows as the first.
+/// A page of more than this many bytes undoes all doublings.
 const LARGE_PAGE_BYTES: usize = 4 * GROWING_PAGE_BYTES;
 
 /// The sizing rule of one scan, and the statistics of its pages so far.
 pub(super) struct PageSize {
     /// Never `Auto`.
     sizing: PageSizing,
-    first: u32,
+    /// The configured rows of a page, before any doubling.
+    base_rows: u32,
     doublings: u32,
     /// Whether any page so far exceeded [`GROWING_PAGE_BYTES`].
     had_large_page: bool,
     /// The number of rows that the transaction's deletions have hidden so far.
-    hidden: usize,
-    /// The deletions that are expected next, if the last page had only deleted rows.
-    deletions: Option<usize>,
-    /// The limit that the caller has set.
-    limit: usize,
+    hidden_rows: usize,
+    /// The number of deletions that are expected next, if the last page had only deleted rows.
+    deletions_ahead: Option<usize>,
+    /// The caller's limit on the rows of the whole scan.
+    scan_limit: usize,
     /// The number of rows that were read since the last error.
-    seen: usize,
-    /// The sum of the row limits so far.
-    pub(super) requested: usize,
+    rows_since_error: usize,
+    /// The sum of the row limits of all requests so far.
+    pub(super) requested_rows: usize,
     /// The expected bytes of a row.
     row_bytes: usize,
 }
 
 impl PageSize {
-    pub(super) fn new(sizing: PageSizing, first: u32) -> Self {
-        let (sizing, first) = match (sizing, first) {
-            (PageSizing::Auto, DEFAULT_ROWS) | (PageSizing::ByBytes, _) => {
-                (PageSizing::ByBytes, DEFAULT_ROWS)
-            }
-            (PageSizing::Auto, _) => (PageSizing::Doubling, first),
-            other => other,
+    pub(super) fn new(sizing: PageSizing, configured_rows: u32) -> Self {
+        let sizing = match sizing {
+            PageSizing::Auto if configured_rows == DEFAULT_ROWS => PageSizing::ByBytes,
+            PageSizing::Auto => PageSizing::Doubling,
+            explicit => explicit,
+        };
+        let base_rows = match sizing {
+            PageSizing::ByBytes => DEFAULT_ROWS,
+            _ => configured_rows,
         };
         PageSize {
             sizing,
-            first,
+            base_rows,
             doublings: 0,
             had_large_page: false,
-            hidden: 0,
-            deletions: None,
-            limit: usize::MAX,
-            seen: 0,
-            requested: 0,
+            hidden_rows: 0,
+            deletions_ahead: None,
+            scan_limit: usize::MAX,
+            rows_since_error: 0,
+            requested_rows: 0,
             row_bytes: 1,
         }
     }
 
-    pub(super) fn set(&mut self, rows: u32) {
+    pub(super) fn set_fixed(&mut self, rows: u32) {
         self.sizing = PageSizing::Fixed;
-        self.first = rows.max(1);
+        self.base_rows = rows.max(1);
     }
 
-    pub(super) fn set_limit(&mut self, rows: usize) {
-        self.limit = rows;
+    pub(super) fn set_scan_limit(&mut self, rows: usize) {
+        self.scan_limit = rows;
     }
 
     pub(super) fn is_fixed(&self) -> bool {
@@ -97,69 +101,100 @@ impl PageSize {
     }
 
     pub(super) fn has_small_limit(&self) -> bool {
-        self.limit <= DEFAULT_ROWS as usize
+        self.scan_limit <= DEFAULT_ROWS as usize
     }
 
     /// The rows of a full page.
     pub(super) fn rows(&self, keys_only: bool) -> u32 {
         match self.sizing {
-            PageSizing::ByBytes => self.predicted(keys_only).min(self.most_rows()),
-            PageSizing::Fixed => self.first.min(PAGE_ROWS_MAX),
-            _ => PAGE_ROWS_MAX.min(self.first.saturating_mul(1 << self.doublings)),
+            PageSizing::ByBytes => self.predictable_rows(keys_only).min(self.rows_by_bytes()),
+            PageSizing::Fixed => self.base_rows.min(PAGE_ROWS_MAX),
+            _ => PAGE_ROWS_MAX.min(self.base_rows.saturating_mul(1 << self.doublings)),
         }
     }
 
-    /// The number of rows whose size is taken as known. Keys are short, and a small limit is the
-    /// caller's own bound.
-    fn predicted(&self, keys_only: bool) -> u32 {
+    /// The largest page, in rows, whose size can be predicted from the rows read so far.
+    ///
+    /// The minimum is higher in two cases where a large response is less of a risk: a page of keys
+    /// has no values, and a caller with a small limit has asked for all those rows.
+    fn predictable_rows(&self, keys_only: bool) -> u32 {
         let is_bounded = keys_only || self.has_small_limit();
-        let least = if is_bounded { DEFAULT_ROWS } else { PROBE_ROWS };
-        let most = self.seen.saturating_add(GROWTH_ROWS_MAX);
-        saturate(self.seen.saturating_mul(PREDICTED_PER_ROW).min(most)).max(least)
+        let min_rows = if is_bounded { DEFAULT_ROWS } else { PROBE_ROWS };
+        let max_rows = self.rows_since_error.saturating_add(GROWTH_ROWS_MAX);
+        let predicted = self.rows_since_error.saturating_mul(PREDICTED_PER_ROW);
+        saturate(predicted.min(max_rows)).max(min_rows)
     }
 
-    /// The rows of a page that is sized by bytes, if they are like the last ones.
-    pub(super) fn most_rows(&self) -> u32 {
+    /// The number of rows that fill [`PAGE_BYTES`], if they are as large as recent ones.
+    pub(super) fn rows_by_bytes(&self) -> u32 {
         saturate(PAGE_BYTES / self.row_bytes).clamp(1, DEFAULT_ROWS << DOUBLINGS_MAX)
     }
 
-    /// Whether a request for `limit` rows with their values would be out of proportion to a small
-    /// limit of the scan, because the transaction has deleted rows.
-    pub(super) fn wastes_values(&self, limit: u32, left: usize) -> bool {
-        if !self.has_small_limit() || self.hidden == 0 {
+    /// Whether a request for `request_limit` rows with their values would be out of proportion to a
+    /// small scan limit, because the transaction has deleted rows.
+    pub(super) fn wastes_values(&self, request_limit: u32, wanted_rows: usize) -> bool {
+        if !self.has_small_limit() || self.hidden_rows == 0 {
             return false;
         }
-        let values_max = (VALUES_PER_LIMIT * self.limit).max(VALUES_MIN);
-        self.requested + limit as usize + left > values_max
+        let values_max = (VALUES_PER_LIMIT * self.scan_limit).max(VALUES_MIN);
+        self.requested_rows + request_limit as usize + wanted_rows > values_max
     }
 
-    /// The limit of the next request, if `left` more rows are wanted.
-    pub(super) fn limit(&self, left: usize, is_collected: bool, keys_only: bool) -> u32 {
-        let left = saturate(left);
-        let rows = self.rows(keys_only);
-        if let Some(deletions) = self.deletions.map(saturate) {
-            let most = if self.sizing == PageSizing::ByBytes {
-                self.most_rows()
+    /// The row limit of the next request, if the scan needs `wanted_rows` more rows. With
+    /// `is_collected`, one call fetches all of them.
+    pub(super) fn request_limit(
+        &self,
+        wanted_rows: usize,
+        is_collected: bool,
+        keys_only: bool,
+    ) -> u32 {
+        let wanted_rows = saturate(wanted_rows);
+        let page_rows = self.rows(keys_only);
+        if let Some(deletions) = self.deletions_ahead.map(saturate) {
+            let max_rows = if self.sizing == PageSizing::ByBytes {
+                self.rows_by_bytes()
             } else {
-                rows
+                page_rows
             };
-            return left.min(rows).saturating_add(deletions).min(most);
+            let visible_rows = wanted_rows.min(page_rows);
+            return visible_rows.saturating_add(deletions).min(max_rows);
         }
 
         // A caller that collects a few pages keeps all their rows anyway, and saves round trips.
-        let few = self.first.saturating_mul(PAGES_AT_ONCE).min(PAGE_ROWS_MAX);
-        let fits = !self.had_large_page || self.sizing == PageSizing::ByBytes && self.seen > 0;
-        if is_collected && self.hidden == 0 && !self.is_fixed() && fits && left <= few {
-            left
-        } else {
-            // Adds the hidden rows, so that requests double while deleted rows are skipped.
-            left.saturating_add(saturate(self.hidden)).min(rows)
+        if is_collected && self.may_request_at_once(wanted_rows) {
+            return wanted_rows;
         }
+        // Adds the hidden rows, so that requests double while deleted rows are skipped.
+        wanted_rows
+            .saturating_add(saturate(self.hidden_rows))
+            .min(page_rows)
+    }
+
+    /// Whether one request may read all `wanted_rows`, even if they exceed a page.
+    fn may_request_at_once(&self, wanted_rows: u32) -> bool {
+        if self.is_fixed() || self.hidden_rows > 0 {
+            return false;
+        }
+        let max_rows = self
+            .base_rows
+            .saturating_mul(PAGES_AT_ONCE)
+            .min(PAGE_ROWS_MAX);
+        wanted_rows <= max_rows && !self.must_avoid_large_pages()
+    }
+
+    /// Whether an earlier large page rules out a request for several pages.
+    ///
+    /// Pages that are sized by bytes aim at [`PAGE_BYTES`], so it is normal for them to exceed
+    /// [`GROWING_PAGE_BYTES`]. Such a scan ignores a large page, unless it has read no row since an
+    /// error: the size of the response may have caused that error.
+    fn must_avoid_large_pages(&self) -> bool {
+        let accepts_large_pages = self.sizing == PageSizing::ByBytes && self.rows_since_error > 0;
+        self.had_large_page && !accepts_large_pages
     }
 
     /// Records the rows of a response.
     pub(super) fn on_page(&mut self, rows: usize, bytes: usize) {
-        self.seen = self.seen.saturating_add(rows);
+        self.rows_since_error = self.rows_since_error.saturating_add(rows);
         if let Some(mean) = bytes.checked_div(rows) {
             // A few small rows among large ones must not make the next page large.
             self.row_bytes = mean.max(self.row_bytes / 2).max(1);
@@ -172,24 +207,28 @@ impl PageSize {
         }
     }
 
-    /// Records the hidden rows of a page, and the deletions that follow if it had no others.
-    pub(super) fn on_hidden(&mut self, rows: usize, deletions: Option<usize>) {
-        self.hidden = self.hidden.saturating_add(rows);
-        self.deletions = deletions;
+    /// Records that the transaction's deletions have hidden `rows` rows of a page. If the page had
+    /// no other rows, `deletions_ahead` is the number of buffered deletions that follow it.
+    pub(super) fn on_hidden(&mut self, rows: usize, deletions_ahead: Option<usize>) {
+        self.hidden_rows = self.hidden_rows.saturating_add(rows);
+        self.deletions_ahead = deletions_ahead;
     }
 
     /// Resets the size: the rows may have become too large for one response.
     pub(super) fn on_error(&mut self) {
         self.doublings = 0;
-        self.seen = 0;
-        self.deletions = None;
+        self.rows_since_error = 0;
+        self.deletions_ahead = None;
     }
 }
 
-/// The number of writes in which to count the deletions that follow a page of so many deleted rows.
-pub(super) fn writes_ahead(rows: usize) -> usize {
-    let most = (DEFAULT_ROWS << DOUBLINGS_MAX) as usize;
-    rows.saturating_mul(SKIPPED_PER_ROW).min(most)
+/// The number of buffered writes to inspect for further deletions, after a page that had
+/// `deleted_rows` rows, all deleted by the transaction.
+pub(super) fn writes_to_inspect(deleted_rows: usize) -> usize {
+    let max_writes = (DEFAULT_ROWS << DOUBLINGS_MAX) as usize;
+    deleted_rows
+        .saturating_mul(INSPECTED_WRITES_PER_ROW)
+        .min(max_writes)
 }
 
 pub(super) fn saturate(rows: usize) -> u32 {
@@ -268,7 +307,7 @@ mod tests {
         for is_collected in [false, true] {
             let mut size = PageSize::new(PageSizing::Auto, 10);
             for limit in [1, 2, 4, 8, 10, 10] {
-                assert_eq!(size.limit(1, is_collected, false), limit);
+                assert_eq!(size.request_limit(1, is_collected, false), limit);
                 size.on_hidden(limit as usize, None);
             }
         }
@@ -277,17 +316,17 @@ mod tests {
     #[test]
     fn few_small_pages_are_collected_at_once() {
         let mut size = PageSize::new(PageSizing::Auto, 10);
-        for (left, is_collected, limit) in [
+        for (wanted_rows, is_collected, limit) in [
             (40, true, 40),
             (41, true, 10),
             (40, false, 10),
             (3, false, 3),
         ] {
-            assert_eq!(size.limit(left, is_collected, false), limit);
+            assert_eq!(size.request_limit(wanted_rows, is_collected, false), limit);
         }
         size.on_page(1, GROWING_PAGE_BYTES);
-        assert_eq!(size.limit(40, true, false), 40);
+        assert_eq!(size.request_limit(40, true, false), 40);
         size.on_page(10, GROWING_PAGE_BYTES + 1);
-        assert_eq!(size.limit(40, true, false), 10);
+        assert_eq!(size.request_limit(40, true, false), 10);
     }
 }

@@ -13,7 +13,8 @@ use super::page_size::{DEFAULT_ROWS, PageSize, saturate};
 use crate::base::ProtocolConfig;
 use crate::dispatch::PARTS_MAX;
 
-/// A part may request this many rows even after empty regions.
+/// A part (the request for one region ahead of the scan) may request this many rows even after
+/// empty regions.
 const PART_ROWS_MIN: u32 = 8;
 /// A scan with a small limit reads ahead once it has passed this many regions.
 const SPARSE_REGIONS: u32 = 8;
@@ -23,47 +24,53 @@ const SLOTS_DIVISOR: u32 = 4;
 /// The sizes of the regions that a scan has passed.
 #[derive(Clone, Copy, Debug, Default)]
 struct RegionSizes {
-    /// The number of small regions in a row.
-    small: u32,
+    /// The number of consecutive small regions, up to [`PARTS_MAX`].
+    small_regions: u32,
     /// The rows of the last region, or a decaying share of those of a larger one before it.
-    recent: u32,
+    recent_rows: u32,
     /// The rows so far of the current region.
-    current: u32,
-    /// The number of all regions.
-    passed: u32,
+    current_rows: u32,
+    /// The number of regions that the scan has passed.
+    passed_regions: u32,
 }
 
 impl RegionSizes {
     /// Records a page. `budget` is the number of rows that all parts together may request.
     fn on_page(&mut self, rows: usize, ends_region: bool, budget: u32) {
-        self.current = self.current.saturating_add(saturate(rows));
-        if ends_region {
-            self.passed = self.passed.saturating_add(1);
-            let earlier = self.recent.min(budget / 4) * 3 / 4;
-            self.recent = std::mem::take(&mut self.current).max(earlier);
-            self.small = if self.part_rows(budget) <= budget / 2 {
-                PARTS_MAX.min(self.small + 1)
-            } else {
-                0
-            };
+        self.current_rows = self.current_rows.saturating_add(saturate(rows));
+        if !ends_region {
+            return;
         }
+        self.passed_regions = self.passed_regions.saturating_add(1);
+        // The weight of earlier regions decays, so that parts shrink again after a large region.
+        let decayed_rows = self.recent_rows.min(budget / 4) * 3 / 4;
+        self.recent_rows = self.current_rows.max(decayed_rows);
+        self.current_rows = 0;
+
+        // A region is small if the budget suffices for two parts of its size.
+        self.small_regions = if self.part_rows(budget) <= budget / 2 {
+            PARTS_MAX.min(self.small_regions + 1)
+        } else {
+            0
+        };
     }
 
     /// The row limit of a part: enough for a region twice as large as recent ones. Any more
     /// would cost memory if the next rows are large.
     fn part_rows(&self, budget: u32) -> u32 {
-        let rows = self.recent.max(self.current).saturating_mul(2);
+        let rows = self.recent_rows.max(self.current_rows).saturating_mul(2);
         rows.saturating_add(1)
             .max(PART_ROWS_MIN.min(budget / PARTS_MAX))
     }
 
     /// The number of parts, which doubles with each round trip.
     fn parts(&self, budget: u32) -> u32 {
-        self.small.min(budget / self.part_rows(budget))
+        self.small_regions.min(budget / self.part_rows(budget))
     }
 }
 
-/// The policy of one scan. `left` is the number of rows that are wanted and not fetched.
+/// The policy of one scan. In its methods, `wanted_rows` is the number of rows that the scan may
+/// still return and has not fetched.
 pub(super) struct ScanPlan {
     pub(super) page_size: PageSize,
     pub(super) keys_only: bool,
@@ -72,13 +79,13 @@ pub(super) struct ScanPlan {
     /// Whether all rows are fetched by one call.
     pub(super) is_one_call: bool,
     /// The rows that will probably be enough; zero if that is unknown.
-    pub(super) expected: usize,
+    pub(super) expected_rows: usize,
     /// Whether the stored rows are the same whenever they are read.
     is_repeatable: bool,
     /// The share of a store's `max_in_flight` that parts may take.
     slots: Option<u32>,
     regions: RegionSizes,
-    last: PageFacts,
+    last_page: PageFacts,
     /// Whether other rows lie between the deletions, so that skipping them has failed.
     has_mixed_rows: bool,
 }
@@ -87,7 +94,7 @@ pub(super) struct ScanPlan {
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Requests {
     /// The number of rows that are wanted and not fetched.
-    pub(super) wanted: usize,
+    pub(super) wanted_rows: usize,
     /// The row limit of the request at the scan's position.
     pub(super) limit: u32,
     /// Whether the request reads only keys, and a second request the values of those that are not
@@ -130,47 +137,47 @@ impl ScanPlan {
             keys_only: false,
             pages_ahead: None,
             is_one_call: false,
-            expected: 0,
+            expected_rows: 0,
             is_repeatable,
             slots: config
                 .stores
                 .max_in_flight
                 .map(|slots| slots.get() / SLOTS_DIVISOR),
             regions: RegionSizes::default(),
-            last: PageFacts::default(),
+            last_page: PageFacts::default(),
             has_mixed_rows: false,
         }
     }
 
-    pub(super) fn next(&self, left: usize) -> Requests {
+    pub(super) fn next(&self, wanted_rows: usize) -> Requests {
         let size = &self.page_size;
         let regions = &self.regions;
-        let budget = self.budget(left);
-        let expects_few = (1..DEFAULT_ROWS as usize).contains(&self.expected);
+        let budget = self.budget(wanted_rows);
+        let expects_few = (1..DEFAULT_ROWS as usize).contains(&self.expected_rows);
         let rows = if expects_few {
-            left.min(self.expected)
+            wanted_rows.min(self.expected_rows)
         } else {
-            left
+            wanted_rows
         };
-        let limit = size.limit(rows, self.is_one_call, self.keys_only);
+        let limit = size.request_limit(rows, self.is_one_call, self.keys_only);
         let parts = regions.parts(budget).min(self.slots.unwrap_or(u32::MAX));
-        let is_due = parts > 1 && regions.current == 0;
+        let starts_parts = parts > 1 && regions.current_rows == 0;
         Requests {
-            wanted: left,
+            wanted_rows,
             limit,
-            keys_first: !self.keys_only && size.wastes_values(limit, left),
-            skips_deletions: self.last.ends_in_deletion && !self.has_mixed_rows,
-            parts: if is_due { parts } else { 0 },
-            part_rows: regions.part_rows(budget).min(saturate(left)),
+            keys_first: !self.keys_only && size.wastes_values(limit, wanted_rows),
+            skips_deletions: self.last_page.ends_in_deletion && !self.has_mixed_rows,
+            parts: if starts_parts { parts } else { 0 },
+            part_rows: regions.part_rows(budget).min(saturate(wanted_rows)),
             budget,
         }
     }
 
     /// The rows that the requests for the next regions may ask for together: about a page.
-    fn budget(&self, left: usize) -> u32 {
+    fn budget(&self, wanted_rows: usize) -> u32 {
         let size = &self.page_size;
-        let rows = size.rows(self.keys_only).min(size.most_rows());
-        let is_empty = self.last.ends_region && self.last.stored == 0;
+        let rows = size.rows(self.keys_only).min(size.rows_by_bytes());
+        let is_empty = self.last_page.ends_region && self.last_page.stored == 0;
         match (self.pages_ahead, self.slots) {
             // By default, parts do not take the slots of other calls, which would then fail.
             (Some(0), _) | (None, Some(_)) => 0,
@@ -178,11 +185,11 @@ impl ScanPlan {
             _ if is_empty && size.is_fixed() => rows.max(PARTS_MAX),
             _ if is_empty => rows,
             // The scan's last rows may be in the next region, so further requests would be wasted.
-            _ if size.has_small_limit() && self.regions.passed < SPARSE_REGIONS => 0,
+            _ if size.has_small_limit() && self.regions.passed_regions < SPARSE_REGIONS => 0,
             // Parts would return deleted rows that the scan can step over.
-            _ if self.last.has_skipped == Some(true) => 0,
+            _ if self.last_page.has_skipped == Some(true) => 0,
             (None, _) if size.is_fixed() || !self.keeps_parts() => 0,
-            _ => rows.min(saturate(left)),
+            _ => rows.min(saturate(wanted_rows)),
         }
     }
 
@@ -192,23 +199,23 @@ impl ScanPlan {
         self.is_repeatable || self.is_one_call || self.pages_ahead.is_some()
     }
 
-    /// Whether to fetch the next page while so many of the `left` rows are `buffered`. `into_vec`
-    /// and `count` gain nothing from that.
-    pub(super) fn wants_prefetch(&self, buffered: usize, left: usize) -> bool {
+    /// Whether to fetch the next page now, while `buffered` rows are not yet returned and the scan
+    /// may return `remaining_limit` more. `into_vec` and `count` gain nothing from that.
+    pub(super) fn wants_prefetch(&self, buffered: usize, remaining_limit: usize) -> bool {
         let rows = || self.page_size.rows(self.keys_only) as usize;
-        let has_room = |pages: usize| buffered < pages.saturating_mul(rows()).min(left);
+        let has_room = |pages: usize| buffered < pages.saturating_mul(rows()).min(remaining_limit);
         self.pages_ahead.is_some_and(has_room) && !self.is_one_call
     }
 
-    pub(super) fn on_page(&mut self, page: PageFacts, left: usize) {
-        self.last = page;
-        self.expected = self.expected.saturating_sub(page.visible);
+    pub(super) fn on_page(&mut self, page: PageFacts, wanted_rows: usize) {
+        self.last_page = page;
+        self.expected_rows = self.expected_rows.saturating_sub(page.visible);
         self.has_mixed_rows |= page.has_skipped == Some(false);
-        self.page_size.requested += page.requested as usize;
+        self.page_size.requested_rows += page.requested as usize;
         let hidden = page.stored.saturating_sub(page.visible);
         self.page_size.on_page(page.stored, page.bytes);
         self.page_size.on_hidden(hidden, page.deletions_ahead);
-        let budget = self.budget(left);
+        let budget = self.budget(wanted_rows);
         self.regions.on_page(page.stored, page.ends_region, budget);
     }
 }
@@ -243,8 +250,8 @@ mod tests {
     /// The requests of a scan with this limit, after it has passed regions of these sizes.
     fn after(regions: &[usize], limit: usize, change: impl FnOnce(&mut ScanPlan)) -> Requests {
         let mut plan = ScanPlan::new(&ProtocolConfig::default(), true);
-        let mut left = limit;
-        plan.page_size.set_limit(limit);
+        let mut wanted_rows = limit;
+        plan.page_size.set_scan_limit(limit);
         change(&mut plan);
         for &stored in regions {
             let page = PageFacts {
@@ -253,10 +260,10 @@ mod tests {
                 ends_region: true,
                 ..PageFacts::default()
             };
-            plan.on_page(page, left);
-            left -= stored;
+            plan.on_page(page, wanted_rows);
+            wanted_rows -= stored;
         }
-        plan.next(left)
+        plan.next(wanted_rows)
     }
 
     #[test]
@@ -265,8 +272,8 @@ mod tests {
         let small = &[1; 20][..];
         let changes: [(fn(&mut ScanPlan), _); 6] = [
             (|_| (), [16, 16]),
-            (|plan| plan.page_size.set_limit(100), [16, 12]),
-            (|plan| plan.page_size.set(4), [16, 0]),
+            (|plan| plan.page_size.set_scan_limit(100), [16, 12]),
+            (|plan| plan.page_size.set_fixed(4), [16, 0]),
             (|plan| plan.is_repeatable = false, [16, 0]),
             (|plan| plan.pages_ahead = Some(0), [0, 0]),
             (|plan| plan.slots = Some(4), [0, 0]),
@@ -285,7 +292,7 @@ mod tests {
         for (limit, deletions, keys_first) in [(10, 200, false), (10, 300, true), (257, 300, false)]
         {
             let mut plan = ScanPlan::new(&ProtocolConfig::default(), true);
-            plan.page_size.set_limit(limit);
+            plan.page_size.set_scan_limit(limit);
             let hidden = PageFacts {
                 stored: 10,
                 deletions_ahead: Some(deletions),

@@ -13,8 +13,8 @@ pub(super) struct ScanRows {
     pages: VecDeque<Page>,
     /// The number of rows in `pages`.
     pub(super) buffered: usize,
-    /// The number of rows until the limit.
-    pub(super) left: usize,
+    /// The number of rows that the scan may still return, including the buffered ones.
+    pub(super) remaining_limit: usize,
     /// Set once a page had writes of the transaction.
     pub(super) rewind: Option<Box<RewindPoint>>,
 }
@@ -28,8 +28,8 @@ pub(super) struct RewindPoint {
 
 impl ScanRows {
     /// The number of rows that are wanted and not fetched.
-    pub(super) fn missing(&self) -> usize {
-        self.left.saturating_sub(self.buffered)
+    pub(super) fn wanted_rows(&self) -> usize {
+        self.remaining_limit.saturating_sub(self.buffered)
     }
 
     pub(super) fn push(&mut self, page: Page) {
@@ -51,10 +51,15 @@ impl ScanRows {
     }
 
     pub(super) fn take_page(&mut self) -> Option<Page> {
-        if self.pages.front()?.len() > self.left {
+        if self.pages.front()?.len() > self.remaining_limit {
             // The page was requested before the rows ahead of it were known.
-            let rows = (0..self.left).map_while(|_| self.take_row());
-            return Some(Page::owned(rows.collect()));
+            let mut rows = Vec::with_capacity(self.remaining_limit);
+            while self.remaining_limit > 0
+                && let Some(row) = self.take_row()
+            {
+                rows.push(row);
+            }
+            return Some(Page::owned(rows));
         }
         let page = self.pages.pop_front()?;
         self.on_taken(page.len(), || page.last_key());
@@ -62,11 +67,11 @@ impl ScanRows {
     }
 
     #[inline]
-    fn on_taken(&mut self, rows: usize, last: impl FnOnce() -> Option<Key>) {
+    fn on_taken(&mut self, rows: usize, last_key: impl FnOnce() -> Option<Key>) {
         self.buffered -= rows;
-        self.left -= rows;
+        self.remaining_limit -= rows;
         if let Some(rewind) = &mut self.rewind {
-            rewind.position.last = last();
+            rewind.position.last = last_key();
         }
     }
 
@@ -95,7 +100,7 @@ impl ScanRows {
 
     pub(super) fn clear(&mut self) {
         *self = ScanRows {
-            left: self.left,
+            remaining_limit: self.remaining_limit,
             ..ScanRows::default()
         };
     }

@@ -32,8 +32,15 @@ pub(super) struct Part {
     pub(super) limit: u32,
     pub(super) deadline: Option<Instant>,
     pub(super) arrived_at: Arc<OnceLock<Instant>>,
-    /// The stored rows, and `keys` after them.
-    pub(super) result: Mutex<BoxFuture<'static, Result<(Page, ScanCursor)>>>,
+    pub(super) result: Mutex<BoxFuture<'static, Result<PartRows>>>,
+}
+
+/// The result of the request of a [`Part`].
+pub(super) struct PartRows {
+    /// The stored rows.
+    pub(super) page: Page,
+    /// The position in the part after those rows.
+    pub(super) after: ScanCursor,
 }
 
 impl ScanSource {
@@ -64,6 +71,8 @@ impl ScanSource {
         version != Timestamp::MAX && options.reads.isolation == Isolation::Snapshot
     }
 
+    /// The options of a part's request, which does not back off.
+    ///
     /// A part fails at a lock, unless its scan passes locks without a wait.
     pub(super) fn options_of_parts(&self, scan_options: &CallOptions) -> CallOptions {
         let mut options = scan_options.for_one_attempt();
@@ -83,7 +92,7 @@ impl ScanSource {
     ) -> Result<Fetched> {
         let regions_before = cursor.listing.ended;
         let keys_only = cursor.keys_only;
-        let before = self.txn().map(|txn| (txn, cursor.clone()));
+        let pending_merge = self.txn().map(|txn| (txn, cursor.clone()));
         let mut fetched = Fetched {
             page: Page::owned(Vec::new()),
             cursor,
@@ -92,6 +101,7 @@ impl ScanSource {
             own_rows: Vec::new(),
         };
 
+        // If the part has read only keys, its values have to be read afterwards.
         requests.keys_first |= !keys_only && part.as_ref().is_some_and(|it| it.keys.keys_only);
         fetched.cursor.keys_only |= requests.keys_first;
         if part.is_some() || fetched.cursor.listing.is_due() || requests.skips_deletions {
@@ -104,11 +114,11 @@ impl ScanSource {
         fetched.facts.stored = fetched.page.len();
         fetched.facts.bytes = fetched.page.size();
 
-        if let Some((txn, before)) = before
-            && let keys = txn.merge(&before, &mut fetched, &requests, call.now())
-            && !keys.is_empty()
-        {
-            fetched.page = boxed(txn.reads.read_values(call, fetched.page, keys)).await?;
+        if let Some((txn, before)) = pending_merge {
+            let keys = txn.merge(&before, &mut fetched, &requests, call.now());
+            if !keys.is_empty() {
+                fetched.page = boxed(txn.reads.read_values(call, fetched.page, keys)).await?;
+            }
         }
         if keys_only {
             fetched.page.clear_values();
@@ -141,12 +151,14 @@ impl ScanSource {
                 })?
             };
             match result {
-                Ok((page, after)) => {
+                Ok(PartRows { page, after }) => {
                     pass_part(&mut fetched.cursor, &part.keys, &after, &page);
                     fetched.page = page;
                     return Ok(());
                 }
+                // While the call has time left, it reads the keys of a failed part itself.
                 Err(error) if call.check(&error).is_ok() => limit = limit.min(part.limit),
+                // The deadline has passed. Any other error becomes the cause of a timeout.
                 Err(error @ Error::DeadlineExceeded(_)) => return Err(error),
                 Err(error) => call.check(&error)?,
             }
@@ -155,9 +167,11 @@ impl ScanSource {
             if requests.skips_deletions
                 && let Some(txn) = self.txn()
                 && txn.locked_rows == LockedRows::ReturnKeys
-                && txn.skip_deleted(call, fetched).await?
             {
-                return Ok(());
+                let has_skipped = txn.skip_deleted(call, fetched).await?;
+                if has_skipped {
+                    return Ok(());
+                }
             }
         }
         fetched.page = self.read(call, &mut fetched.cursor, limit).await?;

@@ -10,6 +10,19 @@ use crate::telemetry::event::SLOW_CALL;
 /// to have stopped waiting in between.
 pub(super) const UNPOLLED: Duration = Duration::from_millis(100);
 
+/// The state in which a new call finds the previous one.
+#[derive(Clone, Copy)]
+pub(super) enum PreviousCall {
+    /// It has returned, or was dropped before it had to wait.
+    Ended,
+    /// It was dropped while it waited for a request.
+    Dropped {
+        /// Whether that request is retried if its deadline passes. The retries stop once dropped
+        /// calls have together waited for a whole timeout.
+        retries_request: bool,
+    },
+}
+
 #[derive(Default)]
 pub(super) struct ScanTimer {
     /// The time since which the current call waits.
@@ -27,15 +40,16 @@ pub(super) struct ScanTimer {
 }
 
 impl ScanTimer {
-    /// Starts a new timeout. Returns `None` unless the last call was dropped while it waited.
-    /// Otherwise returns whether that call's request is retried if its deadline passes. The retries
-    /// stop once dropped calls have together waited for a whole timeout.
-    pub(super) fn on_call(&mut self, timeout: Option<Duration>) -> Option<bool> {
-        if self.began.take().is_none() {
+    /// Starts a new timeout. Returns the state of the previous call.
+    pub(super) fn on_call(&mut self, timeout: Option<Duration>) -> PreviousCall {
+        if self.began.is_none() {
             self.dropped_wait = Duration::ZERO;
-            return None;
+            return PreviousCall::Ended;
         }
-        Some(timeout.is_none_or(|limit| self.dropped_wait < limit))
+        self.began = None;
+        PreviousCall::Dropped {
+            retries_request: timeout.is_none_or(|timeout| self.dropped_wait < timeout),
+        }
     }
 
     /// Notes that the call has to wait. Returns whether that is its first wait.
@@ -57,8 +71,10 @@ impl ScanTimer {
         waited.is_some() && self.dropped_wait >= SLOW_CALL
     }
 
-    /// Whether a poll of the stream counts as a new call. A stream cannot see that its consumer has
-    /// stopped waiting. This returns `true` at most once per row, so that the wait has a bound.
+    /// Records a poll of the stream, and returns whether it counts as a new call.
+    ///
+    /// A stream cannot see that its consumer has stopped waiting, so it infers that from a poll
+    /// long after the deadline. This returns `true` at most once per row, which bounds the wait.
     pub(super) fn on_poll(&mut self, now: impl FnOnce() -> Instant) -> bool {
         let deadline = self.began.and(self.requested_until);
         let is_new = !self.is_resumed && deadline.is_some_and(|at| now().since(at) > UNPOLLED);

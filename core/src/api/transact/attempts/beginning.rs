@@ -31,9 +31,10 @@ impl TxnAttempts<'_> {
         let start = loop {
             event = match self.on(event, self.io.now())? {
                 AttemptStep::BackOff(retry) => self.back_off(*retry).await?,
-                AttemptStep::Join(lane) => AttemptEvent::Joined {
-                    has_turn: self.turns.join(lane, &self.machine),
-                },
+                AttemptStep::Join(lane) => {
+                    let has_turn = self.turns.join(lane, &self.machine);
+                    AttemptEvent::Joined { has_turn }
+                }
                 AttemptStep::Wait(lane) => AttemptEvent::Waited(self.wait(lane).await?),
                 AttemptStep::Leave => {
                     self.turns.leave();
@@ -65,7 +66,7 @@ impl TxnAttempts<'_> {
         Ok(txn)
     }
 
-    /// Takes the kind and the times of a key group's current members.
+    /// Updates the state machine with the call kind and the schedule of a group's current members.
     fn follow_members(&mut self) {
         if let Some(members) = self.members
             && let Some(schedule) = members.schedule()
@@ -98,7 +99,8 @@ impl TxnAttempts<'_> {
         Ok(AttemptEvent::BackedOff)
     }
 
-    /// Waits for the turn in a lane that the call has joined, or until it becomes old or late.
+    /// Waits for the turn in a lane that the call has joined, at most until the next change of its
+    /// schedule.
     async fn wait(&mut self, lane: Lane) -> Result<Position> {
         if matches!(lane, Lane::LockRequest(_)) && self.arrival_ts.is_none() {
             self.arrival_ts = Some(self.client.current_timestamp().await?);
@@ -158,7 +160,8 @@ impl TxnAttempts<'_> {
         })
     }
 
-    /// The timestamp of the call's arrival, if its locks are to have that age.
+    /// Takes the timestamp of the call's arrival, if its lock request has priority and may use it.
+    /// TiKV grants a lock to the oldest waiter first.
     fn take_arrival(&mut self) -> Option<Timestamp> {
         let max_age = self.client.handle.call_options.config.txn.max_age;
         let is_usable = self.machine.may_lock_as_of_arrival(max_age, self.io.now());

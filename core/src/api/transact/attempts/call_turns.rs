@@ -35,7 +35,7 @@ impl<'a> CallTurns<'a> {
         // The call leaves its old position first, so that it does not queue behind itself.
         *self.turn_in(lane) = None;
         let now = self.io.now();
-        let claim = claim(lane, keys, retries, now);
+        let claim = new_claim(lane, keys, retries, now);
         let (turn, has_turn) = self.key_turns.enter(self.io, lane, claim, now);
         *self.turn_in(lane) = Some(turn.with_timeout(retries.schedule().timeout()));
         has_turn
@@ -52,7 +52,9 @@ impl<'a> CallTurns<'a> {
                 let is_useful = |turn: &KeyTurn<'_>| {
                     turn.covers(Lane::Exclusive, &keys) && turn.position() == Position::InTurn
                 };
-                self.attempt_turn = self.attempt_turn.take().filter(is_useful);
+                if !self.attempt_turn.as_ref().is_some_and(is_useful) {
+                    self.attempt_turn = None;
+                }
             }
             Lane::Exclusive | Lane::Shared => self.lock_turn = None,
         }
@@ -105,6 +107,7 @@ impl<'a> CallTurns<'a> {
         self.take_exclusive_turn(machine);
         let turns = [self.attempt_turn.as_ref(), self.lock_turn.as_ref()];
         KeyTurn::keep_until(self.io, &turns, first, locked).await?;
+        // The wait may have been long, so the hold of the turn starts again with the locks.
         self.take_exclusive_turn(machine);
         let lock_turn = self.lock_turn.as_ref();
         Ok(lock_turn.map_or(Position::InTurn, KeyTurn::position))
@@ -157,17 +160,23 @@ impl<'a> CallTurns<'a> {
     /// Shares the cause of this call's timeout with the other calls in its queues. If `own` is
     /// `None`, returns a cause that another call has shared.
     pub(super) fn share_cause(&self, own: Option<Error>) -> Option<Error> {
-        let turns = self.attempt_turn.iter().chain(&self.lock_turn);
-        turns.fold(own, |cause, turn| turn.share_cause(cause))
+        let mut cause = own;
+        for turn in self.attempt_turn.iter().chain(&self.lock_turn) {
+            cause = turn.share_cause(cause);
+        }
+        cause
     }
 
     /// Renews the turn of its attempt, or takes the exclusive one without waiting.
     fn take_exclusive_turn(&mut self, machine: &AttemptMachine) {
         let hold = machine.retries().hold(Lane::Exclusive);
-        let attempt_turn = self.attempt_turn.as_ref();
-        if !attempt_turn.is_some_and(|turn| turn.renew(hold)) {
+        let is_renewed = match &self.attempt_turn {
+            Some(turn) => turn.renew(hold),
+            None => false,
+        };
+        if !is_renewed {
             let keys = machine.keys().of_turn(Lane::Exclusive);
-            let claim = claim(Lane::Exclusive, keys, machine.retries(), self.io.now());
+            let claim = new_claim(Lane::Exclusive, keys, machine.retries(), self.io.now());
             self.attempt_turn = Some(self.key_turns.take_at_once(self.io, claim));
         }
     }
@@ -180,7 +189,7 @@ impl<'a> CallTurns<'a> {
     }
 }
 
-fn claim(lane: Lane, keys: TurnKeys, retries: &Retries, now: Instant) -> Claim {
+fn new_claim(lane: Lane, keys: TurnKeys, retries: &Retries, now: Instant) -> Claim {
     Claim {
         keys,
         rank: retries.schedule().rank(now),

@@ -108,16 +108,20 @@ impl TxnAttempts<'_> {
                 buffer.seal();
                 let key = buffer.iter_with_flags(..).next().map(|it| it.to_key());
                 drop(buffer);
-                key.is_none_or(|key| self.enter(lane, [key].into()))
+                match key {
+                    Some(key) => self.enter(lane, [key].into()),
+                    None => true,
+                }
             }
             // No key has a queue, so the attempt's keys need not be copied.
             TurnClaim::BusyKeys if self.client.shared.key_turns.is_idle() => true,
             TurnClaim::BusyKeys => {
                 let needed = self.busy_claim(txn.touched_keys());
                 busy = Some(Box::new(needed.busy));
-                needed
-                    .turn_keys
-                    .is_none_or(|keys| self.enter(needed.lane, keys))
+                match needed.turn_keys {
+                    Some(keys) => self.enter(needed.lane, keys),
+                    None => true,
+                }
             }
             TurnClaim::Range => {
                 range_key = self.range_key();
@@ -133,7 +137,8 @@ impl TxnAttempts<'_> {
         AttemptEvent::Yielded { busy, loss }
     }
 
-    /// The key for [`TurnClaim::Range`].
+    /// The key for [`TurnClaim::Range`]: that of a written range that has a queue, or else that of
+    /// the first written range.
     fn range_key(&self) -> Option<Key> {
         let keys = Vec::from_iter(self.ranges.iter().map(key_of_range));
         let key_turns = &self.client.shared.key_turns;
@@ -150,6 +155,7 @@ impl TxnAttempts<'_> {
         })
     }
 
+    /// Takes a new position in a lane. Returns whether the call has the turn.
     fn enter(&mut self, lane: Lane, keys: TurnKeys) -> bool {
         self.turns.enter(lane, keys, self.machine.retries())
     }

@@ -120,10 +120,12 @@ impl<'a> TxnAttempts<'a> {
                 exceeded.last = shared.or_else(|| self.store_outage_cause());
             }
             Error::Undetermined(commit) => {
-                self.turns.share_cause(match &commit.cause {
+                let cause = match &commit.cause {
                     Error::DeadlineExceeded(exceeded) => exceeded.last.clone(),
                     cause => Some(cause.clone()),
-                });
+                };
+                // This error has its cause already. The calls that wait behind it need one, too.
+                self.turns.share_cause(cause);
             }
             _ => {}
         }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use super::task::change_queue;
+use crate::api::transact::Update;
 use crate::api::transaction_client::TransactionClient;
 use crate::backoff::budget;
 use crate::base::{
@@ -43,8 +44,9 @@ impl<'a> GroupedCall<'a> {
             return None;
         }
         let region = client.shared.cluster.regions.cached(key);
+        let registration = register(client, key, region.map(|region| region.ver_id()))?;
         Some(Box::new(GroupedCall {
-            registration: register(client, key, region.map(|region| region.ver_id()))?,
+            registration,
             client,
             key,
         }))
@@ -85,8 +87,9 @@ impl<'a> GroupedCall<'a> {
             };
             let deadline = options.deadline(io.began());
             let schedule = Schedule::new(io.began(), deadline);
+            let id = change_queue(client, queue, |locked| locked.join(key, work, schedule));
             Ok(Some(QueuedCall {
-                id: change_queue(client, queue, |queue| queue.join(key, work, schedule)),
+                id,
                 client,
                 key,
                 queue,
@@ -127,7 +130,8 @@ impl QueuedCall<'_> {
                 Ok(step) => return step,
                 Err(error) => self.explain(error),
             };
-            MemberStep::Done(self.change(|queue| queue.give_up(self.id, cause)))
+            let result = self.with_queue(|queue| queue.give_up(self.id, cause));
+            MemberStep::Done(result)
         })
     }
 
@@ -139,7 +143,7 @@ impl QueuedCall<'_> {
     ) -> Poll<MemberStep> {
         let now = self.io.now();
         let mut begins_read = false;
-        let step = self.change(|queue| {
+        let step = self.with_queue(|queue| {
             let step = queue.poll_member(self.id, cx.waker(), now);
             if step.is_pending() {
                 begins_read = queue.begin_own_read(self.id);
@@ -156,9 +160,9 @@ impl QueuedCall<'_> {
         let Some(read) = own_read else {
             return Poll::Pending;
         };
-        let value = ready!(read.as_mut().poll(cx));
+        let read_result = ready!(read.as_mut().poll(cx));
         *own_read = None;
-        match value {
+        match read_result {
             Ok(value) => Poll::Ready(MemberStep::Run {
                 value,
                 is_committed: true,
@@ -177,16 +181,16 @@ impl QueuedCall<'_> {
         })
     }
 
-    /// Reports the decision of the closure: a write, or none.
-    pub(in crate::api::transact) fn decide(&self, write: Option<Option<Value>>) {
+    /// Reports the decision of the closure.
+    pub(in crate::api::transact) fn decide(&self, decision: Update) {
         let now = self.io.now();
-        self.change(|queue| queue.decide(self.id, write, now));
+        self.with_queue(|queue| queue.decide(self.id, decision.into_write(), now));
     }
 
     /// Adds its cause to a timeout. Returns other errors unchanged.
     fn explain(&self, error: Error) -> Error {
         let now = self.io.now();
-        let wait = self.change(|queue| queue.describe_wait(self.id, now));
+        let wait = self.with_queue(|queue| queue.describe_wait(self.id, now));
         if !matches!(error, Error::DeadlineExceeded(_)) {
             return error;
         }
@@ -218,14 +222,15 @@ impl QueuedCall<'_> {
         }
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut GroupQueue) -> T) -> T {
+    /// Locks the queue for `change`, and then carries out the effects. See [`change_queue`].
+    fn with_queue<T>(&self, change: impl FnOnce(&mut GroupQueue) -> T) -> T {
         change_queue(self.client, self.queue, change)
     }
 }
 
 impl Drop for QueuedCall<'_> {
     fn drop(&mut self) {
-        self.change(|queue| queue.leave(self.id));
+        self.with_queue(|queue| queue.leave(self.id));
     }
 }
 

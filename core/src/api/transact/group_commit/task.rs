@@ -3,7 +3,6 @@
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::Waker;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, select};
@@ -32,7 +31,9 @@ pub(super) fn change_queue<T>(
     let output = change(&mut locked);
     let effects = locked.take_effects();
     drop(locked);
-    effects.woken.into_iter().for_each(Waker::wake);
+    for waker in effects.woken {
+        waker.wake();
+    }
     for group in effects.started {
         GroupTask::spawn(client, queue.clone(), group);
     }
@@ -71,8 +72,8 @@ impl GroupTask {
     /// Commits the group unless it ends first, and checks it at intervals while that takes long.
     async fn commit_and_watch(&self, io: &Io<'_>) {
         let began = io.now();
-        self.change(|queue| queue.start(self.id, began));
-        let ended = poll_fn(|cx| self.change(|queue| queue.poll_ended(self.id, cx.waker())));
+        self.with_queue(|queue| queue.start(self.id, began));
+        let ended = poll_fn(|cx| self.with_queue(|queue| queue.poll_ended(self.id, cx.waker())));
         let commit = pin!(self.commit(io));
         let mut work = select(ended, commit);
         let mut age = Duration::ZERO;
@@ -86,29 +87,29 @@ impl GroupTask {
             }
             let now = io.now();
             let spans_regions = self.spans_regions();
-            self.change(|queue| queue.check_slow(self.id, age, spans_regions, now));
+            self.with_queue(|queue| queue.check_slow(self.id, age, spans_regions, now));
         }
-        self.change(|queue| queue.release_keys(self.id));
+        self.with_queue(|queue| queue.release_keys(self.id));
         work.await;
     }
 
     async fn commit(&self, io: &Io<'_>) {
-        let ended = match self.kind {
+        let result = match self.kind {
             GroupKind::Region => boxed(self.commit_once(io)).await,
             GroupKind::Key => boxed(self.commit_with_retries(io)).await,
         };
-        if ended.is_ok() {
-            let size = self.change(|queue| queue.size_of(self.id));
+        if result.is_ok() {
+            let size = self.with_queue(|queue| queue.size_of(self.id));
             io.note(TxnMeasure::GroupCommit(size));
         }
         let now = io.now();
-        let spans_regions = ended.is_err() && self.spans_regions();
-        self.change(|queue| queue.end(self.id, &ended, spans_regions, now));
+        let spans_regions = result.is_err() && self.spans_regions();
+        self.with_queue(|queue| queue.end(self.id, &result, spans_regions, now));
     }
 
     fn spans_regions(&self) -> bool {
         let regions = &self.client.shared.cluster.regions;
-        let bounds = self.change(|queue| queue.bounds_of(self.id));
+        let bounds = self.with_queue(|queue| queue.bounds_of(self.id));
         bounds.is_some_and(|(first, last)| regions.are_cached_apart(&first, &last))
     }
 
@@ -127,10 +128,11 @@ impl GroupTask {
         let options = base_options();
         let kind = self.call_kind();
         let mut body = |txn: Transaction| async move { self.prepare(io, &txn).await };
-        let ended = self
+        let attempts = self
             .client
             .run_attempts(io, &options, kind, Some(self), &mut body);
-        let ((), committed) = ended.await??;
+        let body_result = attempts.await?;
+        let ((), committed) = body_result?;
         Ok(committed)
     }
 
@@ -138,21 +140,23 @@ impl GroupTask {
     async fn prepare(&self, io: &Io<'_>, txn: &Transaction) -> Result<()> {
         let shared_commits = &self.client.shared.shared_commits;
         let has_unrelated_keys = self.kind == GroupKind::Region;
-        let commit = shared_commits.create(has_unrelated_keys);
+        let shared_commit = shared_commits.create(has_unrelated_keys);
         let now = io.now();
-        let keys = self.change(|queue| queue.begin_attempt(self.id, commit.clone(), now));
+        let keys =
+            self.with_queue(|queue| queue.begin_attempt(self.id, shared_commit.clone(), now));
         if !keys.is_empty() {
             self.run_closures(io, txn, keys).await?;
         }
         let now = io.now();
-        // Without members, no call gets this error.
-        let writes = self.change(|queue| queue.seal(self.id, now));
+        let writes = self.with_queue(|queue| queue.seal(self.id, now));
+        // The group has no members left, so no call gets this error.
         let writes = writes.ok_or(Error::TransactionEnded)?;
         let deadline = self.schedule().and_then(|schedule| schedule.deadline);
-        txn.share_commit(commit, deadline);
+        txn.share_commit(shared_commit, deadline);
         txn.write(&writes, WriteIntent::Overwrite).await
     }
 
+    /// Reads `keys`, offers their values to the updates, and waits briefly for the decisions.
     async fn run_closures(&self, io: &Io<'_>, txn: &Transaction, keys: Vec<Key>) -> Result<()> {
         let values = match &keys[..] {
             [key] => vec![txn.get(key).await?],
@@ -160,14 +164,16 @@ impl GroupTask {
         };
         let key_turns = &self.client.shared.key_turns;
         let busy = key_turns.busy_keys(Lane::Exclusive, &keys, keys.len());
-        self.change(|queue| queue.offer(self.id, keys, values, &busy));
-        let decided = poll_fn(|cx| self.change(|queue| queue.poll_decided(self.id, cx.waker())));
+        self.with_queue(|queue| queue.offer(self.id, keys, values, &busy));
+        let decided =
+            poll_fn(|cx| self.with_queue(|queue| queue.poll_decided(self.id, cx.waker())));
         let end = plant!(GroupWaitsForPolls => None, else Some(io.now() + CLOSURE_WAIT));
         _ = until(io, end, Why::Application, decided).await;
         Ok(())
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut GroupQueue) -> T) -> T {
+    /// Locks the queue for `change`, and then carries out the effects. See [`change_queue`].
+    fn with_queue<T>(&self, change: impl FnOnce(&mut GroupQueue) -> T) -> T {
         change_queue(&self.client, &self.queue, change)
     }
 }
@@ -184,8 +190,11 @@ impl AttemptMembers for GroupTask {
         boxed(async move {
             let txn = self.client.begin_with(options.clone()).await?;
             let now = self.client.handle.driver.now();
-            let has_admitted = self.change(|queue| {
-                queue.has_updates(self.id) && queue.admit_to_only_key(self.id, now)
+            let has_admitted = self.with_queue(|queue| {
+                if !queue.has_updates(self.id) {
+                    return false;
+                }
+                queue.admit_to_only_key(self.id, now)
             });
             if plant!(GroupKeepsOldTimestamp => false, else has_admitted) {
                 return self.client.begin_with(options.clone()).await;
@@ -195,19 +204,19 @@ impl AttemptMembers for GroupTask {
     }
 
     fn on_lost(&self, cause: Option<&Error>) {
-        self.change(|queue| queue.discard_attempt(self.id, cause));
+        self.with_queue(|queue| queue.discard_attempt(self.id, cause));
     }
 
     fn admit(&self, now: Instant) {
-        self.change(|queue| queue.admit_to_only_key(self.id, now));
+        self.with_queue(|queue| queue.admit_to_only_key(self.id, now));
     }
 
     fn remove_too_late(&self, now: Instant) {
-        self.change(|queue| queue.remove_too_late(self.id, now));
+        self.with_queue(|queue| queue.remove_too_late(self.id, now));
     }
 
     fn call_kind(&self) -> CallKind {
-        if self.change(|queue| queue.has_updates(self.id)) {
+        if self.with_queue(|queue| queue.has_updates(self.id)) {
             CallKind::Optimistic
         } else {
             CallKind::Blind
@@ -215,16 +224,18 @@ impl AttemptMembers for GroupTask {
     }
 
     fn schedule(&self) -> Option<Schedule> {
-        self.change(|queue| queue.schedule_of(self.id))
+        self.with_queue(|queue| queue.schedule_of(self.id))
     }
 }
 
 impl Drop for GroupTask {
     fn drop(&mut self) {
-        self.change(|queue| queue.abandon(self.id));
+        self.with_queue(|queue| queue.abandon(self.id));
     }
 }
 
+/// The options of a group's transactions.
+///
 /// All members began before the request for the start timestamp, and depend only on its snapshot.
 /// So the commit needs no second timestamp.
 fn base_options() -> TransactionOptions {

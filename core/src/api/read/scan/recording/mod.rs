@@ -43,14 +43,14 @@ impl ScanRecording {
             .extend(own_rows.into_iter().map(Key::into_bytes));
     }
 
-    /// Records rows that are about to be returned; none for the end of the range.
+    /// Records rows that are about to be returned. An empty page stands for the end of the range.
     pub(super) fn add_rows(
         &mut self,
         rows: &Page,
         cursor: &ScanCursor,
-        rows_left: usize,
+        remaining_limit: usize,
     ) -> Result<()> {
-        plant!(planted::add_rows(self, rows, cursor, rows_left));
+        plant!(planted::add_rows(self, rows, cursor, remaining_limit));
         self.add_page(rows, cursor)
     }
 
@@ -76,12 +76,12 @@ impl ScanRecording {
     }
 
     /// Extends the interval through `last`, or to the end of the range, together with the rows that
-    /// `add_rows` adds. Fails if the commit has begun.
+    /// `record_rows` adds. Fails if the commit has begun.
     pub(crate) fn advance(
         &mut self,
         last: Option<Key>,
         reverse: bool,
-        add_rows: impl FnOnce(&mut ReadSet),
+        record_rows: impl FnOnce(&mut ReadSet),
     ) -> Result<()> {
         let position = ScanPosition {
             range: self.rest.clone(),
@@ -92,7 +92,7 @@ impl ScanRecording {
             None => (position.range, KeyRange::empty()),
         };
         self.recorder.lock().record(|set| {
-            add_rows(set);
+            record_rows(set);
             set.add_range(&passed);
         })?;
         self.rest = rest;
