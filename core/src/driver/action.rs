@@ -262,7 +262,7 @@ impl Endpoint {
         }
     }
 
-    /// The error of a request that was sent to this store.
+    /// Converts the transport error of a request to this store into an [`Error`].
     pub(crate) fn failure(&self, error: TransportError) -> Error {
         let advertiser = if self.accepts_batches {
             Advertiser::Tikv
@@ -278,8 +278,8 @@ impl Endpoint {
     /// once. Returns `None` if a value of another type is cached. Drivers of the same type get the
     /// same value, so the value must identify the driver that created it.
     pub fn connection<T: Send + Sync + 'static>(&self, make: impl FnOnce() -> T) -> Option<&T> {
-        let kept = self.connection.get_or_init(|| Box::new(make()));
-        kept.downcast_ref()
+        let cached = self.connection.get_or_init(|| Box::new(make()));
+        cached.downcast_ref()
     }
 }
 
@@ -350,7 +350,7 @@ impl fmt::Debug for ResponseStream {
     }
 }
 
-/// A response, with the time that its request was queued.
+/// A response, with the time that its request spent in the queue.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Received {
@@ -361,7 +361,7 @@ pub struct Received {
 }
 
 impl Received {
-    /// Pairs a response with the time that its request was queued.
+    /// Pairs a response with the time that its request spent in the queue.
     pub fn new(payload: Payload, queued: Duration) -> Self {
         Received { payload, queued }
     }

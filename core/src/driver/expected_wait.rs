@@ -12,27 +12,27 @@ impl Io<'_> {
     /// duration is no sign of an outage.
     pub(crate) fn expect_wait(&self, is_expected: bool) {
         self.expects_wait.store(is_expected, Ordering::Relaxed);
-        if let Some(shared) = self.task_progress().and_then(|it| it.expects_wait.get()) {
-            shared.store(is_expected, Ordering::Relaxed);
+        if let Some(flag) = self.task_progress().and_then(|it| it.expects_wait.get()) {
+            flag.store(is_expected, Ordering::Relaxed);
         }
     }
 
     /// Returns a guard to hold while this call waits for a task, and a function to call with the
-    /// task's `Io`. When the guard is dropped, this call takes over what the task
-    /// [expects](Self::expect_wait).
+    /// task's `Io`. When the guard is dropped, it copies the task's
+    /// [`expect_wait`](Self::expect_wait) flag to this call. Both do nothing without metrics.
     pub(crate) fn follow_task(
         &self,
     ) -> (impl Sized, impl FnOnce(&Io<'_>) + Send + 'static + use<>) {
-        let shared: Option<Arc<AtomicBool>> = self.measures().then(Arc::default);
-        let task_flag = shared.clone();
+        let caller_flag: Option<Arc<AtomicBool>> = self.measures().then(Arc::default);
+        let task_flag = caller_flag.clone();
         let link = move |task: &Io<'_>| {
-            if let Some((progress, shared)) = task.task_progress().zip(task_flag) {
-                let _ = progress.expects_wait.set(shared);
+            if let Some((progress, flag)) = task.task_progress().zip(task_flag) {
+                let _ = progress.expects_wait.set(flag);
             }
         };
         let follow = move || {
-            if let Some(shared) = &shared {
-                self.expect_wait(shared.load(Ordering::Relaxed));
+            if let Some(flag) = &caller_flag {
+                self.expect_wait(flag.load(Ordering::Relaxed));
             }
         };
         (OnDrop(follow), link)

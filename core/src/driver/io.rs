@@ -340,15 +340,15 @@ impl<'d> Io<'d> {
         self.measure(&measure.into());
     }
 
-    /// Returns a guard that records an event with the guard's lifetime when it is dropped. Returns
-    /// `None` if the driver collects no metrics.
+    /// Returns a guard that, when dropped, records the event that `to_measure` builds from the time
+    /// for which the guard was held. Returns `None` if the driver collects no metrics.
     pub(crate) fn note_on_drop<F: Fn(Duration) -> Measure<'static>>(
         &self,
-        measure: F,
+        to_measure: F,
     ) -> Option<impl Sized + use<'_, 'd, F>> {
         let began = self.measures().then(|| self.now())?;
         Some(OnDrop(move || {
-            self.measure(&measure(self.now().since(began)))
+            self.measure(&to_measure(self.now().since(began)))
         }))
     }
 
@@ -368,6 +368,15 @@ impl<'d> Io<'d> {
     /// Counts the call as a shared lock or a reverse scan if `is_variant`.
     pub(crate) fn set_variant(&self, is_variant: bool) {
         self.is_variant.store(is_variant, Ordering::Relaxed);
+    }
+
+    /// The label, or that of its [variant](Self::set_variant).
+    fn variant_label(&self) -> &'static str {
+        match (self.label, self.is_variant.load(Ordering::Relaxed)) {
+            ("lock_keys", true) => "shared_lock_keys",
+            ("raw_scan", true) => "raw_reverse_scan",
+            (label, _) => label,
+        }
     }
 
     /// Marks the call as a scan, whose reads do not count against `requests.max_queued_bytes`.
@@ -412,7 +421,7 @@ impl<'d> Io<'d> {
         }
     }
 
-    /// As [`end`](Self::end), for a result that is no [`Error`].
+    /// As [`end`](Self::end), but only records a result for the metrics.
     pub(crate) fn end_as(&self, result: CallResult) {
         if self.result.get() == CallResult::Dropped {
             self.result.set(result);
@@ -479,7 +488,11 @@ impl<'d> Io<'d> {
     ) {
         let elapsed = self.now().since(self.began);
         let is_slow = elapsed >= SLOW_CALL || failures >= SLOW_CALL_FAILURES;
-        if !is_slow || self.reported_slow.swap(true, Ordering::Relaxed) {
+        if !is_slow {
+            return;
+        }
+        let was_reported = self.reported_slow.swap(true, Ordering::Relaxed);
+        if was_reported {
             return;
         }
         self.report(&Event::SlowCall {
@@ -517,14 +530,10 @@ impl Drop for Io<'_> {
         }
         self.with_driver(|driver| {
             if driver.measures() {
-                let call = self.label;
+                let label = self.label;
                 let time = driver.now().since(self.began);
-                driver.measure(&Measure::Call { call, time });
-                let call = match (call, self.is_variant.load(Ordering::Relaxed)) {
-                    ("lock_keys", true) => "shared_lock_keys",
-                    ("raw_scan", true) => "raw_reverse_scan",
-                    _ => call,
-                };
+                driver.measure(&Measure::Call { call: label, time });
+                let call = self.variant_label();
                 let expects_wait = self.expects_wait.load(Ordering::Relaxed);
                 let result = match self.result.get() {
                     CallResult::Dropped => CallResult::of_dropped(call, time, expects_wait),
@@ -566,7 +575,7 @@ where
         IoScope::Unmeasured,
     );
     // Periodic work runs as long as its client, which does not make it slow.
-    io.reported_slow.store(true, Ordering::Relaxed);
+    io.never_report_slow();
     driver.spawn(boxed_with(move || async move {
         let mut work = pin!(work(io));
         poll_fn(|cx| match task.weak.upgrade() {
@@ -582,13 +591,13 @@ where
 /// The timestamp in the driver's reply.
 pub(crate) fn timestamp_reply(
     reply: Option<Reply>,
-    to: &TsoRequest,
+    request: &TsoRequest,
 ) -> Result<Timestamp, TransportError> {
     match reply {
         Some(Reply::Timestamp(result)) => result,
         // The request was withdrawn.
         Some(Reply::Response(Err(error))) => Err(error),
-        _ => Err(no_reply(&to.url)),
+        _ => Err(no_reply(&request.url)),
     }
 }
 

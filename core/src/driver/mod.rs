@@ -18,7 +18,8 @@
 //!   sent](TransportError::may_have_been_sent). The outcome of commits depends on it. If in doubt,
 //!   say that it was sent: otherwise a commit that TiKV applies could be reported as failed.
 //! - A request with [`Rpc::via`] goes to that server, with the [forwarding
-//!   header](Endpoint::forwarding_header) of [`Rpc::to`]. Errors name the server that was contacted.
+//!   header](Endpoint::forwarding_header) of [`Rpc::to`]. Errors name the server that was
+//!   contacted.
 //! - After [`Driver::cancel`], the reply is ignored.
 //! - A driver may [report](Responder::set_connecting) that a request waits for its connection. If
 //!   it can also [withdraw](Driver::withdraw) the request, calls do not wait at a silent address.
@@ -115,6 +116,7 @@
 // perform          the future of one action
 // expected_wait    whether a call waits for another transaction
 // task_progress    the progress of a background task, which its `Io` holds
+// awaited_tasks    the background tasks that callers wait for
 // test_driver      the driver of unit tests
 //
 // Tests: `cargo test --workspace --lib --test scenarios -- driver:: book_transport:: runtimes::`

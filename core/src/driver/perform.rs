@@ -157,7 +157,7 @@ impl<'a> Perform<'a, '_> {
             _ => (None, None),
         };
 
-        // A reply that comes before this returns has woken the task.
+        // The slot already holds the waker, so a reply that arrives during `start` wakes the task.
         let ticket = io.with_driver(|driver| driver.start(action, responder));
         self.stage = Stage::Started {
             slot,
@@ -192,11 +192,13 @@ impl<'a> Perform<'a, '_> {
             slot: slot.clone(),
             ticket: *ticket,
         };
-        if self.withdraw() {
+        let is_withdrawn = self.withdraw();
+        if is_withdrawn {
             let message = "no connection yet, and another address is known by now".into();
             return Some(TransportError::Connect { address, message });
         }
-        if !sender.keep_open(request) {
+        let is_kept_open = sender.keep_open(request);
+        if !is_kept_open {
             return None;
         }
         self.detach();
@@ -233,7 +235,8 @@ impl<'a> Perform<'a, '_> {
         let Stage::Started { ticket, .. } = self.stage else {
             return None;
         };
-        self.detach().map(|slot| OpenRequest { slot, ticket })
+        let slot = self.detach()?;
+        Some(OpenRequest { slot, ticket })
     }
 
     /// Stops waiting without cancelling the action. If the action is in flight, marks the request
@@ -253,18 +256,18 @@ impl Future for Perform<'_, '_> {
     type Output = Option<Reply>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Reply>> {
-        let (slot, region, store) = match &self.stage {
-            &Stage::New(action) => {
-                self.start(action, cx);
-                return Poll::Pending;
-            }
-            Stage::Started {
-                slot,
-                region,
-                store,
-                ..
-            } => (slot, region, store),
-            Stage::Ended => return Poll::Ready(None),
+        if let Stage::New(action) = self.stage {
+            self.start(action, cx);
+            return Poll::Pending;
+        }
+        let Stage::Started {
+            slot,
+            region,
+            store,
+            ..
+        } = &self.stage
+        else {
+            return Poll::Ready(None);
         };
 
         let polled = slot.poll(cx);
@@ -302,9 +305,10 @@ fn may_have_been_sent(reply: Option<&Reply>) -> bool {
 impl Drop for Perform<'_, '_> {
     fn drop(&mut self) {
         // A request that can still be withdrawn must not be marked as sent.
-        if self.sent.is_some() && self.withdraw() {
-            return;
+        if self.sent.is_some() {
+            self.withdraw();
         }
+        // A withdrawn request is no longer in this stage.
         if let Stage::Started { ticket, .. } = self.stage {
             self.note_sent();
             self.io.with_driver(|driver| driver.cancel(ticket));

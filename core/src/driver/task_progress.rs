@@ -21,7 +21,8 @@ pub(crate) struct TaskProgress {
 
 #[derive(Clone, Default)]
 pub(crate) struct ProgressState {
-    /// The time at which the last batch was completed, or the limit began to apply.
+    /// The time at which the last batch was completed, or at which the progress timeout of
+    /// `txn::unattended` began to apply.
     pub(crate) advanced_at: Instant,
     /// The store of each request in flight, and when it was sent.
     pub(crate) requests: SmallVec<[(u64, Instant); 2]>,
@@ -56,7 +57,8 @@ impl TaskProgress {
 
     /// Whether any caller that has waited for the task has a deadline after `now`.
     pub(crate) fn is_awaited(&self, now: Instant) -> bool {
-        Some(now) < self.state.lock().awaited_until
+        let awaited_until = self.state.lock().awaited_until;
+        awaited_until.is_some_and(|deadline| now < deadline)
     }
 
     pub(crate) fn on_failure(&self, cause: &Error) {

@@ -170,7 +170,7 @@ impl HttpResponse {
 
     /// Records the path of `request` for errors. The query is left out, since it may hold keys.
     pub(crate) fn of(mut self, request: &HttpRequest) -> Self {
-        self.path = request.path.split('?').next().unwrap_or_default().into();
+        self.path = without_query(&request.path).into();
         self
     }
 
@@ -194,14 +194,14 @@ impl HttpResponse {
     }
 
     pub(crate) fn to_error(&self) -> Error {
-        let mut start =
-            String::from_utf8_lossy(&self.body[..self.body.len().min(ERROR_BODY_BYTES_MAX)]);
+        let excerpt_len = self.body.len().min(ERROR_BODY_BYTES_MAX);
+        let mut excerpt = String::from_utf8_lossy(&self.body[..excerpt_len]);
         if are_redacted() {
-            start = redacted(&start).into();
+            excerpt = redacted(&excerpt).into();
         }
         let path = shown_path(&self.path);
         let status = format!("status {}", self.status);
-        let mut parts = vec![path.as_str(), status.as_str(), start.trim()];
+        let mut parts = vec![path.as_str(), status.as_str(), excerpt.trim()];
         parts.retain(|part| !part.is_empty());
         Error::Pd {
             call: "HTTP",
@@ -224,26 +224,27 @@ impl fmt::Debug for HttpResponse {
     }
 }
 
-/// A path for messages. With redaction it ends after its subject, as in `/pd/api/v1/region/?`.
+/// A path as errors and `Debug` show it. With redaction, `?` replaces all but the first
+/// [`SHOWN_SEGMENTS`] of an API path, as in `/pd/api/v1/region/?`, and all of any other path.
 fn shown_path(path: &str) -> String {
     if !are_redacted() {
         return path.into();
     }
-    let segments = path
-        .split('?')
-        .next()
-        .unwrap_or_default()
-        .split_inclusive('/');
-    let count = if path.starts_with("/pd/api/") {
+    let segments = without_query(path).split_inclusive('/');
+    let shown_count = if path.starts_with("/pd/api/") {
         SHOWN_SEGMENTS
     } else {
         0
     };
-    let mut shown: String = segments.take(count).collect();
+    let mut shown: String = segments.take(shown_count).collect();
     if shown != path {
         shown.push('?');
     }
     shown
+}
+
+fn without_query(path: &str) -> &str {
+    path.split('?').next().unwrap_or_default()
 }
 
 fn find_header<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
@@ -257,7 +258,7 @@ fn path_problem(path: &str) -> Option<&'static str> {
     let is_allowed =
         |byte: u8| byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:@/?%[]".contains(&byte);
     let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
-    let mut segments = path.split('?').next().unwrap_or_default().split('/');
+    let mut segments = without_query(path).split('/');
     if !path.starts_with('/') || path.starts_with("//") {
         Some("must begin with one slash and name no host, as in /pd/api/v1/stores")
     } else if !path.bytes().all(is_allowed) {

@@ -79,6 +79,7 @@ impl Requirement {
     }
 }
 
+/// Whether `version` is at least `since`, or is at least `backported_to` in that release line.
 fn has_change(version: &Version, since: &str, backported_to: Option<&str>) -> bool {
     let has_backport = |first: Version| {
         (version.major, version.minor) == (first.major, first.minor) && *version >= first
@@ -111,7 +112,8 @@ impl Missing {
         }
     }
 
-    /// All optional features. A store of an unknown version may serve everything else.
+    /// The features that a store of an unknown version is assumed to lack: all but the minimum
+    /// version.
     pub(crate) fn in_unknown_version() -> Self {
         Missing::matching(|row| row.feature != Feature::MinimumVersion)
     }
@@ -124,7 +126,7 @@ impl Missing {
 
     fn features(self) -> impl Iterator<Item = Feature> {
         let rows = STORE_FEATURES.iter().enumerate();
-        rows.filter_map(move |(index, row)| (self.0 >> index & 1 == 1).then_some(row.feature))
+        rows.filter_map(move |(index, row)| ((self.0 >> index) & 1 == 1).then_some(row.feature))
     }
 
     pub(crate) fn contains(self, feature: Feature) -> bool {

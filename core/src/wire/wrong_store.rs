@@ -12,8 +12,8 @@ impl Response {
     /// client itself ends the stream of a change feed that gets only errors.
     pub fn suggests_wrong_store(&self, store: Option<u64>) -> bool {
         match self {
-            // A store that is down gets only health checks, and its name may lead to its successor by
-            // now.
+            // A store that is down gets only health checks, and its name may lead to its
+            // successor by now.
             Response::HealthCheck(health) => health.status() != ServingStatus::Serving,
             Response::ChangeData(message) => {
                 message.events.iter().any(|event| match &event.event {
@@ -26,6 +26,7 @@ impl Response {
     }
 }
 
+/// Whether a change feed's error suggests that another server than `store` has sent it.
 fn is_suspected_by_feed(error: &cdcpb::Error, store: Option<u64>) -> bool {
     match &error.not_leader {
         // If the error names another leader, the client's cache was only out of date.

@@ -83,7 +83,8 @@ use crate::base::{Error, Instant, Result};
 ///
 /// A [`ResponseStream`](super::ResponseStream) must wake its reader when a response arrives, as any
 /// `Stream` must. The receiver of an async channel does that. A stepper without a waker can't
-/// interrupt your wait in step 3, so poll it after each message that you send to a stream or a call.
+/// interrupt your wait in step 3, so poll it after each message that you send to a stream or a
+/// call.
 ///
 /// After each poll, also take the new requests of a [`RequestStream`](super::RequestStream), such
 /// as with `next().now_or_never()`. For timers and tasks inside a call, use the client's
@@ -105,7 +106,7 @@ impl<T: 'static> Stepper<T> {
     /// Creates a stepper at [`Instant::ZERO`]. `seed` decides the random choices of its clients,
     /// such as the jitter of backoffs; outside of tests, pass a random number.
     pub fn new(seed: u64) -> Self {
-        Self::on(ActionQueue::new(seed, None, Waker::noop().clone()))
+        Self::with_queue(ActionQueue::new(seed, None, Waker::noop().clone()))
     }
 
     /// Creates a stepper for a real transport. Its clients can be used on any thread.
@@ -152,10 +153,10 @@ impl<T: 'static> Stepper<T> {
     ) -> Self {
         let queue = ActionQueue::new(seed, Some(Box::new(clock)), waker);
         queue.record_events();
-        Self::on(queue)
+        Self::with_queue(queue)
     }
 
-    fn on(queue: ActionQueue) -> Self {
+    fn with_queue(queue: ActionQueue) -> Self {
         let queue = Arc::new(queue);
         Stepper {
             tasks: TaskSet::new(queue.clone()),
@@ -202,7 +203,8 @@ impl<T: 'static> Stepper<T> {
     /// [`Error::InvalidArgument`]: the ticket is not that of a call, or its call has been cancelled
     /// or its result polled.
     pub fn cancel(&mut self, call: Ticket) -> Result<()> {
-        if !self.tasks.cancel(call) {
+        let is_cancelled = self.tasks.cancel(call);
+        if !is_cancelled {
             return Err(Error::invalid_argument(
                 "the call is unknown or finished; `cancel` needs a ticket from `start`",
             ));
@@ -227,7 +229,8 @@ impl<T: 'static> Stepper<T> {
         self.polled = None;
         self.run();
         let (ticket, action) = self.queue.next_action()?;
-        Some((ticket, self.polled.insert(action).as_action()))
+        let polled = self.polled.insert(action);
+        Some((ticket, polled.as_action()))
     }
 
     /// Returns the next event for the transport, such as the end of an action that it performs.
@@ -297,6 +300,7 @@ impl<T: 'static> Stepper<T> {
     /// A connected client always has timers, for its periodic work.
     pub fn poll_timeout(&mut self) -> Option<Instant> {
         self.run();
+        // Armed before the checks below, so that work which arises after them wakes the loop.
         self.queue.loop_waker.arm();
         if !self.tasks.is_idle() {
             return Some(self.now());
@@ -336,7 +340,8 @@ impl<T: 'static> Stepper<T> {
     /// Lets the calls handle their replies first, and then the timers that are due.
     fn run(&mut self) {
         self.tasks.run();
-        if self.queue.fire_timers() {
+        let may_have_woken_tasks = self.queue.fire_timers();
+        if may_have_woken_tasks {
             self.tasks.run();
         }
     }

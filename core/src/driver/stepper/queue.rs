@@ -1,5 +1,5 @@
-//! The [`Driver`] of a stepper: it gives the [table of actions](ActionTable) a lock and a clock, and
-//! wakes the loop when there is something to poll.
+//! The [`Driver`] of a stepper: it gives the [table of actions](ActionTable) a lock and a clock,
+//! and wakes the loop when there is something to poll.
 //!
 //! Responders and tasks are completed and dropped without the lock, since that runs foreign code.
 
@@ -48,7 +48,8 @@ struct StepperState {
 
 impl ActionQueue {
     pub(super) fn new(seed: u64, clock: Option<UserClock>, waker: Waker) -> Self {
-        // Steppers with different seeds then refuse each other's tickets.
+        // Ticket numbers start at a value that depends on the seed, so that steppers with different
+        // seeds refuse each other's tickets. Halving it leaves room to count up.
         let first_number = seed.wrapping_mul(SEED_STEP) / 2 + 1;
         ActionQueue {
             clock,
@@ -157,9 +158,9 @@ impl ActionQueue {
         drop(self.take_spawned());
     }
 
-    /// Fails the actions with deadlines up to `last`. Returns whether there were any.
-    fn expire(&self, last: Instant, error: fn(Arc<str>, bool) -> TransportError) -> bool {
-        let replies = self.state.lock().actions.expire(last, error);
+    /// Fails the actions with deadlines up to `cutoff`. Returns whether there were any.
+    fn expire(&self, cutoff: Instant, error: fn(Arc<str>, bool) -> TransportError) -> bool {
+        let replies = self.state.lock().actions.expire(cutoff, error);
         let has_expired = !replies.is_empty();
         for (responder, reply) in replies {
             responder.complete(reply);
@@ -188,11 +189,12 @@ impl Driver for ActionQueue {
         let mut state = self.state.lock();
         if state.is_closed {
             drop(state);
-            let (expected, _) = ExpectedReply::of(action);
+            let expected = ExpectedReply::of(action);
             reply.complete(expected.error_reply(|_| TransportError::Closed { sent: false }));
             return Ticket::default();
         }
-        // Programs that script the time rely on the exact timers and actions, so they get no sweeps.
+        // A stepper without a clock gets no sweeps: programs that script the time rely on the exact
+        // timers and actions.
         if self.clock.is_some() && state.sweep_at.is_none() && reply.watch().is_some() {
             state.sweep_at = Some(state.stepped_to + SWEEP_INTERVAL);
         }

@@ -16,9 +16,16 @@ pub(super) enum QueuedAction {
     Send(QueuedRpc),
     Open(QueuedRpc),
     Duplex(QueuedRpc, RequestStream),
-    /// With the member that forwards it, if any.
-    Timestamp(TsoRequest, Option<Arc<str>>),
-    Http(Arc<str>, HttpRequest, Instant),
+    Timestamp(TsoRequest),
+    ForwardedTimestamp {
+        request: TsoRequest,
+        via: Arc<str>,
+    },
+    Http {
+        url: Arc<str>,
+        request: HttpRequest,
+        deadline: Instant,
+    },
     CreateSpillFile(PathBuf),
 }
 
@@ -38,11 +45,16 @@ impl QueuedAction {
             Action::Send(rpc) => Self::Send(QueuedRpc::of(rpc)),
             Action::Open(rpc) => Self::Open(QueuedRpc::of(rpc)),
             Action::Duplex { rpc, more } => Self::Duplex(QueuedRpc::of(rpc), more.clone()),
-            Action::Timestamp(request) => Self::Timestamp(request.clone(), None),
-            Action::ForwardedTimestamp { request, via } => {
-                Self::Timestamp(request.clone(), Some(via.clone()))
-            }
-            Action::Http(call) => Self::Http(call.url.clone(), call.request.clone(), call.deadline),
+            Action::Timestamp(request) => Self::Timestamp(request.clone()),
+            Action::ForwardedTimestamp { request, via } => Self::ForwardedTimestamp {
+                request: request.clone(),
+                via: via.clone(),
+            },
+            Action::Http(call) => Self::Http {
+                url: call.url.clone(),
+                request: call.request.clone(),
+                deadline: call.deadline,
+            },
             Action::CreateSpillFile(folder) => Self::CreateSpillFile(folder.to_owned()),
             Action::Sleep { .. } => return None,
         })
@@ -56,9 +68,15 @@ impl QueuedAction {
                 rpc: rpc.as_rpc(),
                 more,
             },
-            Self::Timestamp(request, None) => Action::Timestamp(request),
-            Self::Timestamp(request, Some(via)) => Action::ForwardedTimestamp { request, via },
-            Self::Http(url, request, deadline) => Action::Http(HttpCall {
+            Self::Timestamp(request) => Action::Timestamp(request),
+            Self::ForwardedTimestamp { request, via } => {
+                Action::ForwardedTimestamp { request, via }
+            }
+            Self::Http {
+                url,
+                request,
+                deadline,
+            } => Action::Http(HttpCall {
                 url,
                 request,
                 deadline: *deadline,
@@ -103,21 +121,17 @@ pub(super) enum ExpectedReply {
 }
 
 impl ExpectedReply {
-    /// The reply that an action needs, and the time by which it does.
-    pub(super) fn of(action: Action<'_>) -> (Self, Instant) {
+    /// The reply that an action needs.
+    pub(super) fn of(action: Action<'_>) -> Self {
         let contacted = |rpc: Rpc<'_>| rpc.via.unwrap_or(rpc.to).address().clone();
         match action {
-            Action::Send(rpc) => (Self::Response(contacted(rpc)), rpc.deadline),
-            Action::Open(rpc) | Action::Duplex { rpc, .. } => {
-                (Self::Stream(contacted(rpc)), rpc.deadline)
-            }
-            Action::Timestamp(request) => (Self::Timestamp(request.url.clone()), request.deadline),
-            Action::ForwardedTimestamp { request, via } => {
-                (Self::Timestamp(via.clone()), request.deadline)
-            }
-            Action::Http(call) => (Self::Http(call.url.clone()), call.deadline),
-            Action::CreateSpillFile(_) => (Self::SpillFile, Instant::FAR_FUTURE),
-            Action::Sleep { until, .. } => (Self::Woke, until),
+            Action::Send(rpc) => Self::Response(contacted(rpc)),
+            Action::Open(rpc) | Action::Duplex { rpc, .. } => Self::Stream(contacted(rpc)),
+            Action::Timestamp(request) => Self::Timestamp(request.url.clone()),
+            Action::ForwardedTimestamp { via, .. } => Self::Timestamp(via.clone()),
+            Action::Http(call) => Self::Http(call.url.clone()),
+            Action::CreateSpillFile(_) => Self::SpillFile,
+            Action::Sleep { .. } => Self::Woke,
         }
     }
 
@@ -143,6 +157,17 @@ impl ExpectedReply {
             Self::SpillFile => Reply::SpillFile(Err(io::ErrorKind::Interrupted.into())),
             Self::Woke => Reply::Woke,
         }
+    }
+}
+
+/// The time by which an action needs its reply.
+pub(super) fn deadline_of(action: Action<'_>) -> Instant {
+    match action {
+        Action::Send(rpc) | Action::Open(rpc) | Action::Duplex { rpc, .. } => rpc.deadline,
+        Action::Timestamp(request) | Action::ForwardedTimestamp { request, .. } => request.deadline,
+        Action::Http(call) => call.deadline,
+        Action::CreateSpillFile(_) => Instant::FAR_FUTURE,
+        Action::Sleep { until, .. } => until,
     }
 }
 

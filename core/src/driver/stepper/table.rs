@@ -15,14 +15,14 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::event::StepperEvent;
-use super::queued_action::{ExpectedReply, QueuedAction, variant_of};
+use super::queued_action::{ExpectedReply, QueuedAction, deadline_of, variant_of};
 use crate::base::{Error, Instant, Result, TransportError};
 use crate::driver::action::{Action, Reply};
 use crate::driver::contract::Ticket;
 use crate::driver::responder::{Responder, SlowCallWatch};
 
-/// The most cancelled actions whose replies are still checked. Their deadlines would be no bound,
-/// because a watch has none.
+/// The most cancelled actions that are remembered in order to check their replies. Removing them at
+/// their deadlines would not bound their number, because a watch has no deadline.
 pub(super) const CANCELLED_MAX: usize = 128;
 
 #[derive(Default)]
@@ -81,8 +81,8 @@ impl ActionTable {
     }
 
     pub(super) fn insert(&mut self, action: Action<'_>, responder: Responder) -> TicketKey {
-        let (expected, deadline) = ExpectedReply::of(action);
-        let key = self.new_key(deadline);
+        let expected = ExpectedReply::of(action);
+        let key = self.new_key(deadline_of(action));
         let pending = PendingAction {
             expected,
             responder,
@@ -184,12 +184,16 @@ impl ActionTable {
         if action.state != ActionState::Unpolled {
             self.cancelled.insert(key.number, action.expected);
         }
-        if self.cancelled.len() > CANCELLED_MAX
-            && let Some((oldest, _)) = self.cancelled.pop_first()
-        {
-            self.evicted_max = self.evicted_max.max(oldest);
+        if self.cancelled.len() > CANCELLED_MAX {
+            self.evict_oldest_cancelled();
         }
         Some(action.responder)
+    }
+
+    fn evict_oldest_cancelled(&mut self) {
+        if let Some((number, _)) = self.cancelled.pop_first() {
+            self.evicted_max = self.evicted_max.max(number);
+        }
     }
 
     /// Cancels a request if it has not been sent.
@@ -201,18 +205,18 @@ impl ActionTable {
         self.cancel(key)
     }
 
-    /// Ends the actions with deadlines up to `last`, and returns their replies. `error` gets the
+    /// Ends the actions with deadlines up to `cutoff`, and returns their replies. `error` gets the
     /// address of an action's server, and whether the user may have sent the request.
     pub(super) fn expire(
         &mut self,
-        last: Instant,
+        cutoff: Instant,
         error: fn(Arc<str>, bool) -> TransportError,
     ) -> Vec<(Responder, Reply)> {
         let mut replies = Vec::new();
         while let Some(&key) = self.pending.keys().next()
-            && key.deadline <= last
-            && let Some(action) = self.end(key)
+            && key.deadline <= cutoff
         {
+            let Some(action) = self.end(key) else { break };
             let is_sent = action.state == ActionState::Sent;
             let reply = action
                 .expected

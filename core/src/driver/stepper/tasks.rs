@@ -23,7 +23,7 @@ pub(super) struct TaskSet<T> {
     queue: Arc<ActionQueue>,
     /// Background tasks and cancelled calls end with `None`.
     running: FuturesUnordered<LocalBoxFuture<'static, Option<(Ticket, T)>>>,
-    /// The calls among them.
+    /// The handles that cancel the calls in `running`.
     calls: BTreeMap<TicketKey, AbortHandle>,
     results: VecDeque<(Ticket, T)>,
     woken: Arc<WokenFlag>,
@@ -70,8 +70,11 @@ impl<T: 'static> TaskSet<T> {
             handle.abort();
             return true;
         }
-        let index = self.results.iter().position(|(call, _)| *call == ticket);
-        index.and_then(|it| self.results.remove(it)).is_some()
+        let Some(index) = self.results.iter().position(|(call, _)| *call == ticket) else {
+            return false;
+        };
+        self.results.remove(index);
+        true
     }
 
     pub(super) fn next_result(&mut self) -> Option<(Ticket, T)> {

@@ -14,7 +14,9 @@ use super::plan::LockOptions;
 use super::response::{Blocker, LockResponseVerdict, LockedValue, judge};
 use super::wait::{LockWait, NO_WAIT};
 use crate::backoff::budget;
-use crate::base::{BackoffKind, Error, Instant, Key, Mutex, Result, Timestamp, boxed, earliest};
+use crate::base::{
+    BackoffKind, Error, Instant, Key, Mutex, Result, Timestamp, WriteConflict, boxed, earliest,
+};
 use crate::call::{Call, CallOptions, LateRequests, TxnStage};
 use crate::cluster::OVERDUE;
 use crate::dispatch::{Batch, BatchOutcome, BatchWork, RequestKind, SendOptions, SentItems};
@@ -33,8 +35,8 @@ const EARLY: Duration = Duration::from_millis(10);
 /// The number of write conflicts at which a call fails once its wait is over.
 const NEWER_VERSIONS_MAX: u32 = 3;
 
-/// The caller as which a lock request resolves locks. Its timestamp is zero, since a lock holder
-/// need not commit later because of a request that waits for it.
+/// The identity with which a lock request resolves the locks that it meets. Its timestamp is zero,
+/// since a lock holder need not commit later because of a request that waits for it.
 pub(super) const CALLER: LockCaller = LockCaller::Writer {
     start_ts: Timestamp::ZERO,
 };
@@ -44,7 +46,7 @@ pub(super) struct LockCall {
     pub(super) locks: Arc<TxnLocks>,
     pub(super) call_options: Arc<CallOptions>,
     pub(super) wanted: Wanted,
-    /// Locked after the buffer and the table.
+    /// In the lock order, this mutex comes after those of the buffer and the table.
     pub(super) progress: Mutex<LockProgress>,
     pub(super) wait: LockWait,
     /// The caller's deadline.
@@ -59,7 +61,7 @@ pub(super) struct LockCall {
     pub(super) stopped: Abandoned,
     /// The keys that the call's requests may have locked.
     pub(super) sent_keys: SentItems,
-    pub(super) late: LateRequests,
+    pub(super) late_requests: LateRequests,
     pub(super) task: Mutex<LockTask>,
     /// Set if the transaction checks the conflicts of this call.
     pub(super) conflicts: Option<Box<Mutex<MetConflicts>>>,
@@ -88,8 +90,8 @@ impl LockCall {
 
     /// Notes that the task has begun all removals that it needs.
     pub(super) fn on_task_ended(&self) {
-        let before = std::mem::replace(&mut *self.task.lock(), LockTask::Ended);
-        if let LockTask::Abandoned(pending) = before {
+        let previous = std::mem::replace(&mut *self.task.lock(), LockTask::Ended);
+        if let LockTask::Abandoned(pending) = previous {
             pending.end();
         }
     }
@@ -103,7 +105,8 @@ impl LockCall {
         &self,
         access: impl FnOnce(&mut MetConflicts) -> T,
     ) -> Option<T> {
-        self.conflicts.as_ref().map(|met| access(&mut met.lock()))
+        let conflicts = self.conflicts.as_ref()?;
+        Some(access(&mut conflicts.lock()))
     }
 
     fn checks_before_lock(&self) -> bool {
@@ -112,8 +115,10 @@ impl LockCall {
 
     /// Runs the transaction's check, if the call has met a conflict since the last check.
     pub(super) async fn check_conflicts(&self) -> Result<()> {
-        let conflict = self.with_conflicts(|met| met.take(self.locks.start_ts));
-        let Some(mut conflict) = conflict.flatten() else {
+        let Some(conflicts) = &self.conflicts else {
+            return Ok(());
+        };
+        let Some(mut conflict) = conflicts.lock().take(self.locks.start_ts) else {
             return Ok(());
         };
         let Some(check) = self.locks.conflict_check.get() else {
@@ -136,8 +141,8 @@ impl RunningCall for LockCall {
     fn give_up(&self) -> Vec<Key> {
         self.abandon();
         let progress = self.progress.lock();
-        let keys = self.wanted.keys.iter().zip(&progress.found);
-        keys.filter(|(_, found)| found.is_some())
+        let keys = self.wanted.keys.iter().zip(&progress.locked_values);
+        keys.filter(|(_, value)| value.is_some())
             .map(|(key, _)| key.clone())
             .collect()
     }
@@ -151,9 +156,9 @@ impl RunningCall for LockCall {
     }
 }
 
-/// The requests of a call.
+/// The work of a lock call, which `fan_out` splits into batches.
 pub(super) struct Locking<'a> {
-    pub(super) call: &'a LockCall,
+    pub(super) lock_call: &'a LockCall,
     pub(super) io: &'a Io<'a>,
 }
 
@@ -194,6 +199,30 @@ impl LockAttempts {
         }
         (self.early_responses > 1).then_some(BackoffKind::LockTaken)
     }
+
+    /// Records that the locks which blocked the last request were removed.
+    fn on_locks_removed(
+        &mut self,
+        locks: Vec<TxnLock>,
+        cause: Error,
+        mut backoff: Option<BackoffKind>,
+    ) -> Retry {
+        // Locks that reappear were not removed, although the store reported success.
+        if locks == self.cleared {
+            backoff = Some(BackoffKind::TxnLockFast);
+        }
+        self.cleared = locks;
+        self.has_noted_lock = false;
+        Retry { cause, backoff }
+    }
+}
+
+/// The decision to send a blocked request again.
+struct Retry {
+    /// The blocker, as an error.
+    cause: Error,
+    /// `None` if the request is sent at once.
+    backoff: Option<BackoffKind>,
 }
 
 impl BatchWork for Locking<'_> {
@@ -202,21 +231,21 @@ impl BatchWork for Locking<'_> {
     type State = LockAttempts;
 
     fn key(&self, item: usize) -> &[u8] {
-        &self.call.wanted.keys[item]
+        &self.lock_call.wanted.keys[item]
     }
 
     fn weight(&self, item: usize) -> usize {
-        self.call.wanted.keys[item].len()
+        self.lock_call.wanted.keys[item].len()
     }
 
     /// Always checks whether the keys exist, which costs TiKV nothing and serves a later insert.
     fn request(&self, batch: &Batch<LockAttempts>) -> kvrpcpb::PessimisticLockRequest {
-        let call = self.call;
+        let lock_call = self.lock_call;
         let now = self.io.now();
-        let locks = &call.locks;
-        let wanted = &call.wanted;
-        let options = &call.wanted.options;
-        let for_update_ts = call.progress.lock().on_send(now);
+        let locks = &lock_call.locks;
+        let wanted = &lock_call.wanted;
+        let options = &wanted.options;
+        let for_update_ts = lock_call.progress.lock().on_send(now);
         batch
             .state
             .for_update_ts
@@ -225,24 +254,25 @@ impl BatchWork for Locking<'_> {
         // The TTL counts from the start timestamp, so it grows with each request.
         let oracle = &locks.cluster().oracle;
         let age = oracle.txn_age(locks.start_ts, locks.began, now);
-        let ttl = age + call.call_options.config.txn.lock_ttl;
+        let ttl = age + lock_call.call_options.config.txn.lock_ttl;
 
         let buffer = locks.buffer.lock();
         let mutation = |item: &usize| lock_mutation(&wanted.keys[*item], options, &buffer);
-        let waits_without_locking = batch.state.has_noted_lock && call.checks_before_lock();
+        let waits_without_locking = batch.state.has_noted_lock && lock_call.checks_before_lock();
         let wake_up_mode = if wanted.is_forced && !waits_without_locking {
             PessimisticLockWakeUpMode::WakeUpModeForceLock
         } else {
             PessimisticLockWakeUpMode::WakeUpModeNormal
         };
+        let wait_timeout = self.choose_wait_timeout(&batch.state, now);
         kvrpcpb::PessimisticLockRequest {
             mutations: batch.items.iter().map(mutation).collect(),
             primary_lock: wanted.primary.as_bytes().clone(),
             start_version: locks.start_ts.as_u64(),
             lock_ttl: millis(ttl),
             for_update_ts: for_update_ts.as_u64(),
-            is_first_lock: call.is_only_lock,
-            wait_timeout: self.wait_timeout(&batch.state, now),
+            is_first_lock: lock_call.is_only_lock,
+            wait_timeout,
             return_values: options.return_values,
             check_existence: !options.return_values,
             lock_only_if_exists: options.only_if_exists,
@@ -265,7 +295,7 @@ impl BatchWork for Locking<'_> {
     }
 
     fn on_locks_sent(&self, items: &[usize]) {
-        self.call.sent_keys.add(items);
+        self.lock_call.sent_keys.add(items);
     }
 
     fn on_response(
@@ -273,20 +303,20 @@ impl BatchWork for Locking<'_> {
         batch: &mut Batch<LockAttempts>,
         response: kvrpcpb::PessimisticLockResponse,
     ) -> Result<BatchOutcome<Blocker>> {
-        let call = self.call;
-        let wanted = &self.call.wanted;
-        call.progress.lock().served_at = self.io.now();
+        let lock_call = self.lock_call;
+        let wanted = &lock_call.wanted;
+        lock_call.progress.lock().served_at = self.io.now();
         if batch.is_retry && wanted.is_forced {
-            call.locks.table().on_lost_request();
+            lock_call.locks.table().on_lost_request();
         }
         match judge(response, batch.items.len(), &wanted.options) {
-            LockResponseVerdict::Locked(locked) => self.on_locked(batch, locked),
+            LockResponseVerdict::Locked(values) => self.on_locked(batch, values),
             LockResponseVerdict::Blocked(blocker) => Ok(BatchOutcome::Blocked(blocker)),
             LockResponseVerdict::Fail(mut error) => {
-                call.cancel();
+                lock_call.cancel();
                 if let Error::Deadlock(deadlock) = &mut error {
                     deadlock.is_call_retryable = deadlock.cycle.iter().any(|wait| {
-                        wait.held_by == call.locks.start_ts
+                        wait.held_by == lock_call.locks.start_ts
                             && wanted.keys.binary_search(&wait.key).is_ok()
                     });
                 }
@@ -298,7 +328,7 @@ impl BatchWork for Locking<'_> {
     /// The rollback should not overtake a request. A request that takes longer than [`OVERDUE`] is
     /// handled as a late request.
     fn on_failure(&self, _: &Error) -> Option<Duration> {
-        self.call.cancel();
+        self.lock_call.cancel();
         Some(OVERDUE)
     }
 
@@ -309,8 +339,11 @@ impl BatchWork for Locking<'_> {
         blocker: Blocker,
     ) -> BoxFuture<'a, Result<()>> {
         boxed(async move {
-            let waited = self.wait(call, attempts, blocker).await;
-            waited.inspect_err(|_| self.call.cancel())
+            let result = self.prepare_retry(call, attempts, blocker).await;
+            if result.is_err() {
+                self.lock_call.cancel();
+            }
+            result
         })
     }
 }
@@ -318,21 +351,19 @@ impl BatchWork for Locking<'_> {
 impl Locking<'_> {
     /// Returns the `wait_timeout` of a request that is sent `now`. Records in `attempts` whether
     /// the request skips the wait, and whether it is a probe.
-    fn wait_timeout(&self, attempts: &LockAttempts, now: Instant) -> i64 {
-        let abandoned = &self.call.locks.services.resolver.abandoned;
-        let timeout = self.call.wait.on_the_wire(now);
+    fn choose_wait_timeout(&self, attempts: &LockAttempts, now: Instant) -> i64 {
+        let abandoned = &self.lock_call.locks.services.resolver.abandoned;
+        let timeout = self.lock_call.wait.timeout_ms(now);
+        let may_wait = timeout != NO_WAIT;
         // Each key may have an abandoned lock. After more skipped waits than keys, requests wait
         // again, so that a store can't cause endless requests without a wait.
-        let skips_wait = abandoned.are_expected(now)
-            && timeout != NO_WAIT
-            && !attempts.has_met_live_lock
-            && attempts.skipped_waits <= self.call.wanted.keys.len();
+        let has_skips_left = attempts.skipped_waits <= self.lock_call.wanted.keys.len();
+        let expects_abandoned_lock = abandoned.are_expected(now) && !attempts.has_met_live_lock;
+        let skips_wait = may_wait && expects_abandoned_lock && has_skips_left;
         attempts.skips_wait.store(skips_wait, Ordering::Relaxed);
 
-        let is_probe = self.call.conflicts.is_some()
-            && timeout != NO_WAIT
-            && !skips_wait
-            && !attempts.has_noted_lock;
+        let needs_probe = self.lock_call.conflicts.is_some() && !attempts.has_noted_lock;
+        let is_probe = may_wait && needs_probe && !skips_wait;
         attempts.is_probe.store(is_probe, Ordering::Relaxed);
         if skips_wait || is_probe {
             NO_WAIT
@@ -349,12 +380,12 @@ impl Locking<'_> {
         attempts: &LockAttempts,
         locks: &mut Vec<TxnLock>,
     ) -> Result<bool> {
-        let own = &self.call.locks;
+        let txn = &self.lock_call.locks;
         let now = call.now();
-        let age = |lock: &TxnLock| own.cluster().oracle.age_of(lock.txn, now);
+        let age = |lock: &TxnLock| txn.cluster().oracle.age_of(lock.txn, now);
         let has_skipped_wait = attempts.skips_wait.load(Ordering::Relaxed);
-        if self.call.wanted.options.skips_held {
-            locks.retain(|lock| !own.is_held(lock, now));
+        if self.lock_call.wanted.options.skips_held {
+            locks.retain(|lock| !txn.is_held(lock, now));
         } else if has_skipped_wait {
             locks.retain(|lock| AbandonedLocks::is_worth_a_check(age(lock)));
         }
@@ -362,10 +393,11 @@ impl Locking<'_> {
             return Ok(true);
         }
 
-        let resolver = &own.services.resolver;
-        resolver.list_wait(call, own.start_ts, locks);
+        let resolver = &txn.services.resolver;
+        resolver.list_wait(call, txn.start_ts, locks);
         let is_alive = if has_skipped_wait {
-            !self.try_to_remove(call, locks).await
+            let are_removed = self.try_to_remove(call, locks).await;
+            !are_removed
         } else {
             let resolved = resolver.resolve(call, CALLER, locks.clone()).await?;
             resolved.wait_ms.is_some()
@@ -379,18 +411,18 @@ impl Locking<'_> {
     /// Returns whether one quick attempt has removed all of these locks. After a failure, the next
     /// request waits for them, and they are resolved with retries.
     async fn try_to_remove(&self, call: &Call<'_>, locks: &[TxnLock]) -> bool {
-        let mut once = call.options().clone();
-        once.retries = false;
+        let mut without_retries = call.options().clone();
+        without_retries.retries = false;
         // The holder may release its lock meanwhile, and only a later request can take it then.
         let now = call.now();
-        let time = CHECK_TIME_MAX.min(self.call.wait.left(now) / 2);
-        let deadline = earliest(call.deadline(), Some(now + time));
-        let mut step = Call::new(call.io(), &once, budget::UNLIMITED)
+        let timeout = CHECK_TIME_MAX.min(self.lock_call.wait.remaining(now) / 2);
+        let deadline = earliest(call.deadline(), Some(now + timeout));
+        let mut step = Call::new(call.io(), &without_retries, budget::UNLIMITED)
             .with_deadline(deadline)
             .in_stage(TxnStage::Locking);
-        let resolver = &self.call.locks.services.resolver;
-        let resolved = resolver.resolve(&mut step, CALLER, locks.to_vec()).await;
-        resolved.is_ok_and(|resolved| resolved.wait_ms.is_none())
+        let resolver = &self.lock_call.locks.services.resolver;
+        let result = resolver.resolve(&mut step, CALLER, locks.to_vec()).await;
+        result.is_ok_and(|resolved| resolved.wait_ms.is_none())
     }
 
     /// Records the locks of a batch in the table, and their values in the progress of the call.
@@ -398,14 +430,14 @@ impl Locking<'_> {
     fn on_locked(
         &self,
         batch: &Batch<LockAttempts>,
-        locked: Vec<LockedValue>,
+        values: Vec<LockedValue>,
     ) -> Result<BatchOutcome<Blocker>> {
-        let call = self.call;
-        let locks = &self.call.locks;
-        let wanted = &self.call.wanted;
+        let lock_call = self.lock_call;
+        let locks = &lock_call.locks;
+        let wanted = &lock_call.wanted;
         let sent_ts = Timestamp::from(batch.state.for_update_ts.load(Ordering::Relaxed));
         // A forced lock has the timestamp of the commit that it has met.
-        let locked_at = match locked.first().and_then(LockedValue::conflict) {
+        let locked_at = match values.first().and_then(LockedValue::conflict) {
             Some(newer) if newer <= sent_ts => {
                 return Err(Error::protocol(format!(
                     "a key was locked at {sent_ts}, in conflict with a commit at {newer}"
@@ -414,25 +446,30 @@ impl Locking<'_> {
             newer => newer.unwrap_or(sent_ts),
         };
         if locked_at > sent_ts {
-            call.with_conflicts(|met| met.on_commit(&wanted.keys[0], locked_at));
+            lock_call.with_conflicts(|met| met.on_commit(&wanted.keys[0], locked_at));
         }
 
-        let keys = batch.items.iter().zip(&locked);
-        let keys = keys.filter(|(_, found)| wanted.options.locks(found.exists));
-        let keys = keys.map(|(item, _)| &wanted.keys[*item]);
-        let needs_commit_check = locks.table().on_batch(keys, locked_at, wanted.is_forced);
-        let mut progress = call.progress.lock();
+        let locked_keys = batch
+            .items
+            .iter()
+            .zip(&values)
+            .filter(|(_, value)| wanted.options.locks(value.exists))
+            .map(|(item, _)| &wanted.keys[*item]);
+        let needs_commit_check = locks
+            .table()
+            .on_batch(locked_keys, locked_at, wanted.is_forced);
+        let mut progress = lock_call.progress.lock();
         progress.may_have_missed_commit |= needs_commit_check && !wanted.is_forced;
-        for (item, mut locked) in batch.items.iter().zip(locked) {
-            locked.conflict_ts = locked.conflict_ts.max(progress.newest);
-            progress.found[*item] = Some(locked);
+        for (item, mut value) in batch.items.iter().zip(values) {
+            value.conflict_ts = value.conflict_ts.max(progress.newest_commit_ts);
+            progress.locked_values[*item] = Some(value);
         }
         drop(progress);
 
         if wanted.is_first && batch.items.first() == Some(&0) {
             locks.start_heartbeats(
                 self.io,
-                call.call_options.clone(),
+                lock_call.call_options.clone(),
                 &wanted.primary,
                 batch.state.sent_at,
             );
@@ -441,13 +478,14 @@ impl Locking<'_> {
     }
 
     /// Decides whether to retry, and backs off if needed. The wait for a lock happens in TiKV.
-    async fn wait(
+    async fn prepare_retry(
         &self,
         call: &mut Call<'_>,
         attempts: &mut LockAttempts,
         blocker: Blocker,
     ) -> Result<()> {
         self.note_conflict(attempts, &blocker).await?;
+        // A probe has not waited for the lock, so the request that waits follows at once.
         if *attempts.is_probe.get_mut()
             && let Blocker::Locks { held, .. } = blocker
         {
@@ -456,27 +494,16 @@ impl Locking<'_> {
 
         let has_skipped_wait =
             *attempts.skips_wait.get_mut() && matches!(blocker, Blocker::Locks { .. });
-        let mut backoff = attempts.on_blocked(call, has_skipped_wait);
-        let cause = match blocker {
+        let backoff = attempts.on_blocked(call, has_skipped_wait);
+        let retry = match blocker {
             // TiKV also reports a conflict, with commit timestamp 0, when the awaited lock was
             // rolled back. The next request is sent at once, or the restarted owner would lock the
             // key first.
             Blocker::NewerVersion(conflict) => {
-                self.call.locks.table().raise(conflict.conflict_commit_ts);
-                self.call.reach_for_update_ts(call).await?;
-                attempts.write_conflicts += 1;
-                let mut progress = self.call.progress.lock();
-                progress.newest = progress.newest.max(conflict.conflict_commit_ts);
-                let wait = self.call.wait;
-                if wait.is_over(call.now()) && attempts.write_conflicts >= NEWER_VERSIONS_MAX {
-                    return Err(Error::WriteConflict(conflict));
-                }
-                // The responses to a call that does not wait are always early. Such a call needs no
-                // backoff, because `NEWER_VERSIONS_MAX` limits its retries.
-                if backoff.is_some() && wait.is_over(call.now()) {
-                    backoff = None;
-                }
-                Error::WriteConflict(conflict)
+                let commit_ts = conflict.conflict_commit_ts;
+                self.lock_call.locks.table().raise(commit_ts);
+                self.lock_call.reach_for_update_ts(call).await?;
+                self.on_write_conflict(call, attempts, conflict, backoff)?
             }
             Blocker::Locks {
                 held,
@@ -486,47 +513,78 @@ impl Locking<'_> {
                 attempts.has_met_live_lock = is_alive;
                 if is_alive {
                     attempts.cleared.clear();
-                    let now = call.now();
-                    if self.call.wait.is_over(now) {
-                        return Err(held.after_waiting(self.call.wait.waited(now)));
-                    }
+                    self.on_live_lock(held, call.now(), backoff)?
                 } else {
-                    // Locks that reappear were not removed, although the store reported success.
-                    if to_resolve == attempts.cleared {
-                        backoff = Some(BackoffKind::TxnLockFast);
-                    }
-                    attempts.cleared = to_resolve;
-                    attempts.has_noted_lock = false;
                     if !has_skipped_wait && let Error::Locked(lock) = &held {
-                        self.call.with_conflicts(|met| met.on_resolved(lock));
+                        self.lock_call.with_conflicts(|met| met.on_resolved(lock));
                     }
+                    attempts.on_locks_removed(to_resolve, held, backoff)
                 }
-                held
             }
         };
 
-        self.check_still_wanted(&cause)?;
+        self.check_still_wanted(&retry.cause)?;
         if let Some(progress) = self.io.progress() {
-            progress.on_failure(&cause);
+            progress.on_failure(&retry.cause);
         }
-        match backoff {
-            Some(kind) => call.back_off(kind, cause).await,
+        match retry.backoff {
+            Some(kind) => call.back_off(kind, retry.cause).await,
             None => Ok(()),
         }
     }
 
+    /// Records a write conflict. Fails if the wait is over, and the batch has had
+    /// [`NEWER_VERSIONS_MAX`] conflicts.
+    fn on_write_conflict(
+        &self,
+        call: &Call<'_>,
+        attempts: &mut LockAttempts,
+        conflict: Box<WriteConflict>,
+        mut backoff: Option<BackoffKind>,
+    ) -> Result<Retry> {
+        attempts.write_conflicts += 1;
+        let mut progress = self.lock_call.progress.lock();
+        progress.newest_commit_ts = progress.newest_commit_ts.max(conflict.conflict_commit_ts);
+
+        let wait = self.lock_call.wait;
+        let cause = Error::WriteConflict(conflict);
+        if wait.is_over(call.now()) && attempts.write_conflicts >= NEWER_VERSIONS_MAX {
+            return Err(cause);
+        }
+        // The responses to a call that does not wait are always early. Such a call needs no
+        // backoff, because `NEWER_VERSIONS_MAX` limits its retries.
+        if backoff.is_some() && wait.is_over(call.now()) {
+            backoff = None;
+        }
+        Ok(Retry { cause, backoff })
+    }
+
+    /// Retries after a lock whose holder is alive. Fails with `cause` if the wait is over.
+    fn on_live_lock(
+        &self,
+        cause: Error,
+        now: Instant,
+        backoff: Option<BackoffKind>,
+    ) -> Result<Retry> {
+        let wait = self.lock_call.wait;
+        if wait.is_over(now) {
+            return Err(cause.after_waiting(wait.waited(now)));
+        }
+        Ok(Retry { cause, backoff })
+    }
+
     /// Records a blocker if the call's conflicts are checked, and runs the check if it is due.
     async fn note_conflict(&self, attempts: &mut LockAttempts, blocker: &Blocker) -> Result<()> {
-        let call = self.call;
+        let lock_call = self.lock_call;
         match blocker {
             Blocker::Locks { held, .. } => {
                 attempts.has_noted_lock = true;
                 if let Error::Locked(lock) = held {
-                    call.with_conflicts(|met| met.on_lock(&lock.key, lock.held_by));
+                    lock_call.with_conflicts(|met| met.on_lock(&lock.key, lock.held_by));
                 }
             }
             Blocker::NewerVersion(newer) => {
-                call.with_conflicts(|met| {
+                lock_call.with_conflicts(|met| {
                     met.on_commit(&newer.key, newer.conflict_commit_ts);
                     // The check of another batch may have taken this batch's recorded lock during
                     // the wait.
@@ -534,10 +592,10 @@ impl Locking<'_> {
                         met.on_lock(&newer.key, newer.conflict_start_ts);
                     }
                 });
-                if call.checks_before_lock() {
+                if lock_call.checks_before_lock() {
                     // The check does not cover a later wait.
                     attempts.has_noted_lock = false;
-                    boxed(call.check_conflicts()).await?;
+                    boxed(lock_call.check_conflicts()).await?;
                 }
             }
         }
@@ -547,13 +605,13 @@ impl Locking<'_> {
     /// Fails with `cause` if the call or its transaction has ended, and with [`Error::Closed`] if
     /// the client is closed.
     fn check_still_wanted(&self, cause: &Error) -> Result<()> {
-        let locks = &self.call.locks;
+        let locks = &self.lock_call.locks;
         if locks.cluster().background.is_closed() {
             return Err(Error::Closed);
         }
         let has_ended =
             locks.with(|table, buffer| table.has_ended() || buffer.check_open().is_err());
-        if self.call.is_cancelled.load(Ordering::Acquire) || has_ended {
+        if self.lock_call.is_cancelled.load(Ordering::Acquire) || has_ended {
             return Err(cause.clone());
         }
         Ok(())

@@ -30,7 +30,7 @@ pub(super) struct CallOrder {
 #[derive(Default)]
 struct SharedPermits {
     /// The total number of keys of all shared permits.
-    keys: usize,
+    key_count: usize,
     /// The head of the queue, if it waits for shared permits to end.
     head: Option<Waker>,
 }
@@ -38,9 +38,10 @@ struct SharedPermits {
 /// The permit of one call. Dropping it releases the permit, or ends the wait for it.
 pub(crate) struct CallPermit {
     call_order: Arc<CallOrder>,
-    /// `None` once it is shared.
+    /// The position in the queue of all calls. `None` once the permit is shared.
     arrival: Option<QueuePermit>,
-    keys: Vec<QueuePermit>,
+    /// For a shared permit, the position in the queue of each key.
+    key_permits: Vec<QueuePermit>,
 }
 
 impl CallOrder {
@@ -49,15 +50,16 @@ impl CallOrder {
         CallPermit {
             call_order: self.clone(),
             arrival: Some(self.arrivals.enter(Key::EMPTY)),
-            keys: Vec::new(),
+            key_permits: Vec::new(),
         }
     }
 
-    /// Waits until the shared permits have at most `keys` keys. Only for the head of the queue.
-    fn at_most(&self, keys: usize) -> impl Future<Output = ()> {
+    /// Waits until the shared permits have at most `keys_max` keys in total. Only the head of the
+    /// queue may call this.
+    fn wait_for_shared(&self, keys_max: usize) -> impl Future<Output = ()> {
         poll_fn(move |cx| {
             let mut shared = self.shared.lock();
-            if shared.keys <= keys {
+            if shared.key_count <= keys_max {
                 return Poll::Ready(());
             }
             shared.head = Some(cx.waker().clone());
@@ -70,12 +72,14 @@ impl CallPermit {
     /// Waits until all earlier calls have ended.
     pub(super) async fn wait_exclusive(&self) {
         self.reach_head().await;
-        self.call_order.at_most(0).await;
+        self.call_order.wait_for_shared(0).await;
     }
 
-    /// Waits until earlier calls on these keys, which are distinct, have ended. Shared permits have
-    /// `keys_max` keys in total, which bounds the requests in flight. With more keys, or unless
-    /// `may_share` is true once no earlier permit is exclusive, the permit is exclusive.
+    /// Waits until earlier calls on these keys, which are distinct, have ended.
+    ///
+    /// All shared permits together have at most `keys_max` keys, which bounds the requests in
+    /// flight. The permit is exclusive if the call has more keys than that, or if `may_share`
+    /// returns `false`. That function is called once no earlier permit is exclusive.
     pub(super) async fn wait_for_keys(
         &mut self,
         keys: &[Key],
@@ -84,22 +88,23 @@ impl CallPermit {
     ) {
         self.reach_head().await;
         if keys.len() > keys_max || !may_share() {
-            return self.call_order.at_most(0).await;
+            return self.call_order.wait_for_shared(0).await;
         }
 
-        self.call_order.at_most(keys_max - keys.len()).await;
-        self.call_order.shared.lock().keys += keys.len();
-        // Still at the head: two calls have the same order in all their queues, and no deadlock.
+        self.call_order.wait_for_shared(keys_max - keys.len()).await;
+        self.call_order.shared.lock().key_count += keys.len();
+        // The call joins the queues of its keys before it leaves the head. So any two calls have
+        // the same order in all their queues, and can't deadlock.
         let by_key = &self.call_order.by_key;
-        self.keys = keys.iter().map(|key| by_key.enter(key.clone())).collect();
+        self.key_permits = keys.iter().map(|key| by_key.enter(key.clone())).collect();
         self.arrival = None;
         self.reach_keys().await;
     }
 
     async fn reach_keys(&self) {
         plant!(JoinCallsOnOneKey => return);
-        for key in &self.keys {
-            key.wait().await;
+        for permit in &self.key_permits {
+            permit.wait().await;
         }
     }
 
@@ -117,11 +122,11 @@ impl CallPermit {
 
 impl Drop for CallPermit {
     fn drop(&mut self) {
-        if self.keys.is_empty() {
+        if self.key_permits.is_empty() {
             return;
         }
         let mut shared = self.call_order.shared.lock();
-        shared.keys -= self.keys.len();
+        shared.key_count -= self.key_permits.len();
         let head = shared.head.take();
         drop(shared);
         if let Some(head) = head {

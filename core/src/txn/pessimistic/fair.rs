@@ -31,7 +31,8 @@ impl TxnLocks {
 
     /// Ends the attempt. If it `is_retried`, the next one reads at a new timestamp. Otherwise the
     /// statement ends, and the transaction keeps what the attempt has locked. Fails if the deadline
-    /// has passed, PD is unavailable or the transaction has ended. The attempt continues.
+    /// has passed, PD is unavailable or the transaction has ended. After a failure, the attempt has
+    /// not ended.
     pub(crate) async fn end_attempt(
         self: &Arc<Self>,
         io: &Io<'_>,
@@ -39,15 +40,17 @@ impl TxnLocks {
         is_retried: bool,
     ) -> Result<()> {
         let permit = self.enter(io, call_options.deadline(io.began())).await?;
-        let mut ending = Ending::Finish;
-        if is_retried {
+        let ending = if is_retried {
             let mut call = Call::new(io, call_options, budget::TSO_MS);
             let locked_at = self.for_update_ts();
-            ending = Ending::Retry(self.renew_for_update_ts(&mut call).await?);
+            let read_ts = self.renew_for_update_ts(&mut call).await?;
             // The next attempt may abandon the primary that the present locks name.
             self.table().on_late_rollback(locked_at);
             call_options.update_stats(|report| report.locking.retries += 1);
-        }
+            Ending::Retry(read_ts)
+        } else {
+            Ending::Finish
+        };
         let release = self.with(|table, buffer| table.end_attempt(buffer, ending));
         self.remove_later(io, call_options, release);
         drop(permit);
@@ -62,7 +65,8 @@ impl TxnLocks {
     ) {
         // Joins the queue at once, before the next statement can lock anything.
         let permit = self.call_order.enter();
-        if !self.table().drop_statement() {
+        let needs_cancel = self.table().drop_statement();
+        if !needs_cancel {
             return;
         }
         self.pass_late_rollbacks();
@@ -71,7 +75,8 @@ impl TxnLocks {
         let pending = self.removals.begin();
         spawn(driver, "pessimistic_rollback", move |io| async move {
             let _running = running;
-            // If the driver is closed, the earlier calls end by themselves.
+            // The first wait also stops dropped calls that hang. It fails only if the driver is
+            // closed. The earlier calls then end by themselves, and the second wait sees that.
             let _ = locks
                 .wait_for_permit(&io, None, &[], permit.wait_exclusive())
                 .await;

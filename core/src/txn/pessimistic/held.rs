@@ -23,15 +23,15 @@ use crate::txn::lock::TxnLock;
 const LOCKS_MAX: u32 = 1024;
 
 impl TxnLocks {
-    /// Adds to `held` the keys from the first to the last of `keys`, which are sorted, that other
-    /// transactions hold. Requests that fail add nothing.
+    /// Adds the keys that other transactions hold to `held`. Searches the range from the first to
+    /// the last of `keys`, which are sorted. Requests that fail add nothing.
     pub(crate) async fn list_held(
         &self,
         call: &mut Call<'_>,
         keys: &[Key],
         held: &Mutex<BTreeSet<Key>>,
     ) {
-        // The store raises its `max_ts` to it, so it must come from PD.
+        // The store raises its `max_ts` to `max_version`, so that must come from PD.
         let Ok(max_version) = self.cluster().oracle.low_resolution(call).await else {
             return;
         };
@@ -43,17 +43,19 @@ impl TxnLocks {
             key: key_of,
             weight: |_| 0,
             options: SendOptions::new(RequestKind::Scan),
-            request: |keys: Vec<&Key>| kvrpcpb::ScanLockRequest {
+            request: |batch: Vec<&Key>| kvrpcpb::ScanLockRequest {
                 max_version: max_version.as_u64(),
-                start_key: keys[0].as_bytes().clone(),
-                end_key: keys[keys.len() - 1].next().into_bytes(),
+                start_key: batch[0].as_bytes().clone(),
+                end_key: batch[batch.len() - 1].next().into_bytes(),
                 limit: LOCKS_MAX,
                 ..Default::default()
             },
-            on_response: |_, reply: kvrpcpb::ScanLockResponse| {
-                for locks in reply.locks.into_iter().map(TxnLock::expand) {
+            on_response: |_, response: kvrpcpb::ScanLockResponse| {
+                for locks in response.locks.into_iter().map(TxnLock::expand) {
+                    // A shared lock has several holders, all on the same key.
                     let lock = &locks[0];
                     let now = io.now();
+                    // The scan waits for the lock of a recent async commit, so it is not listed.
                     let is_fresh = lock.use_async_commit && services.awaits(io, lock.min_commit_ts);
                     if self.is_held(lock, now) {
                         held.lock().insert(lock.key.clone());
@@ -67,13 +69,16 @@ impl TxnLocks {
         let mut policy = FanOutPolicy::new(usize::MAX, call.config().txn.commit_concurrency);
         policy.continue_on_error = true;
         policy.metrics = FanOutMetrics::Off;
-        let all = (0..keys.len()).collect();
-        let _ = fan_out(self.cluster(), call, &work, all, policy).await;
-        let locks = std::mem::take(&mut *unchecked.lock());
-        let resolved = services.resolver.resolve(call, CALLER, locks.clone());
-        let live = resolved.await.unwrap_or_default().live;
-        let locks = locks.into_iter().filter(|lock| live.contains(&lock.txn));
-        held.lock().extend(locks.map(|lock| lock.key));
+        let items = (0..keys.len()).collect();
+        let _ = fan_out(self.cluster(), call, &work, items, policy).await;
+
+        let to_check = std::mem::take(&mut *unchecked.lock());
+        let check = services.resolver.resolve(call, CALLER, to_check.clone());
+        let live_txns = check.await.unwrap_or_default().live;
+        let live_locks = to_check
+            .into_iter()
+            .filter(|lock| live_txns.contains(&lock.txn));
+        held.lock().extend(live_locks.map(|lock| lock.key));
     }
 
     /// Whether a lock is another transaction's, and may be skipped without a status check.
@@ -83,8 +88,9 @@ impl TxnLocks {
     }
 }
 
-/// Whether the holder of a lock, a transaction of this age, counts as running. That of a prewrite
-/// lock may have committed already, and a shared lock may also be the caller's.
+/// Whether the holder of a lock, a transaction of this age, counts as running. Only an exclusive
+/// pessimistic lock qualifies: the holder of a prewrite lock may have committed already, and a
+/// shared lock may also be the caller's.
 fn is_presumed_alive(lock: &TxnLock, age: Duration) -> bool {
     lock.op == kvrpcpb::Op::PessimisticLock && age < Duration::from_millis(lock.ttl_ms)
 }

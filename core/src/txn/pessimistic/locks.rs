@@ -64,7 +64,7 @@ pub(super) trait RunningCall: Send + Sync {
 }
 
 impl TxnLocks {
-    /// The transaction of this start timestamp and buffer, which has no locks yet.
+    /// Creates the state of a transaction that has no locks yet.
     pub(crate) fn new(
         services: Arc<ReadServices>,
         buffer: Arc<Mutex<MemBuffer>>,
@@ -123,10 +123,12 @@ impl TxnLocks {
         matches!(self.table().heartbeats(), Some(it) if it.have_expired(now))
     }
 
-    /// Gives the locks to the commit. To be called with its [permit](Self::enter).
+    /// Gives the locks to the commit. The caller must hold a [permit](Self::enter).
     pub(crate) fn hand_over(&self) -> HandedOver {
+        let queue = self.after_commit.get();
+        let late_rollback_permit = queue.map(|queue| queue.enter(Key::EMPTY));
         HandedOver {
-            late_rollback_permit: self.after_commit.get().map(|it| it.enter(Key::EMPTY)),
+            late_rollback_permit,
             ..self.table().hand_over()
         }
     }
@@ -138,7 +140,8 @@ impl TxnLocks {
         self: &Arc<Self>,
         call_options: Arc<CallOptions>,
     ) -> Option<impl FnOnce(Io<'static>) -> BoxFuture<'static, ()> + Send + use<>> {
-        if !self.table().roll_back() {
+        let needs_release = self.table().roll_back();
+        if !needs_release {
             return None;
         }
         let locks = self.clone();
@@ -148,11 +151,11 @@ impl TxnLocks {
         Some(move |io: Io<'static>| -> BoxFuture<'static, ()> {
             boxed(async move {
                 let _running = running;
-                let end = Some(io.now() + EARLY_REMOVAL_AFTER);
-                if until(&io, end, Why::Response, permit.wait_exclusive())
+                let deadline = Some(io.now() + EARLY_REMOVAL_AFTER);
+                let has_permit = until(&io, deadline, Why::Response, permit.wait_exclusive())
                     .await
-                    .is_err()
-                {
+                    .is_ok();
+                if !has_permit {
                     locks.remove_early(&io, &call_options);
                     permit.wait_exclusive().await;
                 }
@@ -173,7 +176,10 @@ impl TxnLocks {
         let calls = self.running_calls();
         // The results of these calls are discarded, so the calls continue only while they make
         // progress.
-        let keys_of_calls = calls.iter().flat_map(|call| call.give_up()).collect();
+        let mut keys_of_calls = Vec::new();
+        for call in &calls {
+            keys_of_calls.extend(call.give_up());
+        }
         let release = self.with(|table, buffer| table.all_locks(buffer, keys_of_calls));
         self.remove_later(io, call_options, release);
     }
@@ -230,7 +236,7 @@ impl TxnLocks {
         }
 
         let up_to = match release.up_to {
-            Some(known) => known,
+            Some(up_to) => up_to,
             None if has_ended => Timestamp::MAX,
             None => boxed(self.ts_above_all_locks(io, call_options)).await,
         };
@@ -249,9 +255,10 @@ impl TxnLocks {
             is_repeated: AtomicBool::new(false),
         });
 
-        let removed = pending.run(io, self.cluster(), call_options, rollback.clone());
-        let removed = removed.await;
-        if !has_ended && (removed.is_err() || rollback.is_repeated.load(Ordering::Relaxed)) {
+        let removal = pending.run(io, self.cluster(), call_options, rollback.clone());
+        let removed = removal.await;
+        let may_still_arrive = removed.is_err() || rollback.is_repeated.load(Ordering::Relaxed);
+        if may_still_arrive && !has_ended {
             self.table().on_late_rollback(up_to);
         }
         io.report_cleanup(self.start_ts, removed);
@@ -263,12 +270,13 @@ impl TxnLocks {
     async fn ts_above_all_locks(&self, io: &Io<'_>, call_options: &CallOptions) -> Timestamp {
         let mut call = Call::new(io, call_options, budget::TSO_MS).in_background();
         let oracle = &self.cluster().oracle;
-        let end = io.now() + ROLLBACK_TS_WAIT_MAX;
-        let now = match until(io, Some(end), Why::Response, oracle.timestamp(&mut call)).await {
-            Ok(Ok(now)) => now,
+        let deadline = Some(io.now() + ROLLBACK_TS_WAIT_MAX);
+        let pd_ts = match until(io, deadline, Why::Response, oracle.timestamp(&mut call)).await {
+            Ok(Ok(granted)) => granted,
+            // The age of timestamp zero is the estimate of PD's clock.
             _ => Timestamp::new(millis(oracle.age_of(Timestamp::ZERO, io.now())), 0),
         };
-        now.max(self.for_update_ts())
+        pd_ts.max(self.for_update_ts())
     }
 
     /// Starts to remove the locks that a late request may have taken on these keys, unless the
@@ -295,9 +303,9 @@ impl TxnLocks {
     /// Does nothing if the new value could be above PD's next timestamp, where reads are refused.
     pub(super) fn pass_late_rollbacks(&self) {
         let mut table = self.table();
-        let late = table.late_rollback_ts();
-        if self.cluster().oracle.has_reached(late) {
-            table.raise(late.next());
+        let rollback_ts = table.late_rollback_ts();
+        if self.cluster().oracle.has_reached(rollback_ts) {
+            table.raise(rollback_ts.next());
         }
     }
 
@@ -309,14 +317,14 @@ impl TxnLocks {
     /// Otherwise requests would push later commits ahead of PD too, where a transaction that begins
     /// next does not see them.
     pub(super) async fn reach_for_update_ts(&self, call: &mut Call<'_>) -> Result<Timestamp> {
-        let wanted = self.for_update_ts();
-        if wanted <= self.table().late_rollback_ts() {
+        let for_update_ts = self.for_update_ts();
+        if for_update_ts <= self.table().late_rollback_ts() {
             return boxed(self.renew_for_update_ts(call)).await;
         }
-        if self.cluster().oracle.has_reached(wanted) {
-            return Ok(wanted);
+        if self.cluster().oracle.has_reached(for_update_ts) {
+            return Ok(for_update_ts);
         }
-        Ok(self.raise_to_now(call).await?.max(wanted))
+        Ok(self.raise_to_now(call).await?.max(for_update_ts))
     }
 
     /// Raises the `for_update_ts` to a timestamp that PD has granted.
@@ -326,17 +334,17 @@ impl TxnLocks {
 
     /// Raises the `for_update_ts` to a new timestamp of PD, and returns that.
     pub(crate) async fn raise_to_now(&self, call: &mut Call<'_>) -> Result<Timestamp> {
-        let now = self.cluster().oracle.timestamp(call).await?;
-        self.table().raise(now);
-        Ok(now)
+        let granted = self.cluster().oracle.timestamp(call).await?;
+        self.table().raise(granted);
+        Ok(granted)
     }
 
     /// As [`raise_to_now`](Self::raise_to_now), for a read that must see every commit that the
     /// locks have met. It waits for PD if a store has calculated a commit timestamp ahead of it.
     pub(crate) async fn newest_version(&self, call: &mut Call<'_>) -> Result<Timestamp> {
-        let wanted = self.for_update_ts();
+        let for_update_ts = self.for_update_ts();
         match self.raise_to_now(call).await? {
-            now if now >= wanted => Ok(now),
+            granted if granted >= for_update_ts => Ok(granted),
             _ => boxed(self.renew_for_update_ts(call)).await,
         }
     }
@@ -346,13 +354,16 @@ impl TxnLocks {
     pub(super) async fn renew_for_update_ts(&self, call: &mut Call<'_>) -> Result<Timestamp> {
         loop {
             // Read first: a concurrent call may store a later timestamp of PD meanwhile.
-            let wanted = self.for_update_ts();
-            let wanted = wanted.max(self.table().late_rollback_ts());
-            let commit_ts = self.raise_to_now(call).await?;
-            if commit_ts > wanted {
-                return Ok(commit_ts);
+            let for_update_ts = self.for_update_ts();
+            let to_exceed = for_update_ts.max(self.table().late_rollback_ts());
+            let granted = self.raise_to_now(call).await?;
+            if granted > to_exceed {
+                return Ok(granted);
             }
-            let cause = Error::CommitTsLag { commit_ts, wanted };
+            let cause = Error::CommitTsLag {
+                commit_ts: granted,
+                wanted: to_exceed,
+            };
             call.back_off(BackoffKind::CommitTsLag, cause).await?;
         }
     }
@@ -379,13 +390,13 @@ impl TxnLocks {
             return Ok(None);
         };
         let lock = self.primary_lock(key, call.options());
-        let until = call.now() + call.config().txn.lock_ttl;
+        let alive_until = call.now() + call.config().txn.lock_ttl;
         let step = || call.step(budget::HEARTBEAT_MS);
         let ttl = send_one(call, step, self.cluster(), &lock).await?;
         let table = self.table();
         let is_primary = table.primary() == Some(&lock.key);
         if is_primary && let Some(heartbeats) = table.heartbeats() {
-            heartbeats.record(ttl.map(|_| until));
+            heartbeats.record(ttl.map(|_| alive_until));
         }
         Ok(ttl)
     }
@@ -423,11 +434,11 @@ struct LockRollback {
 impl LockRollback {
     /// Lets the transaction lock the keys of a request again.
     fn on_removed(&self, sent: KeyRequest) {
-        let may_arrive = sent.is_retry || self.is_repeated.load(Ordering::Relaxed);
-        if may_arrive && let Some(locks) = self.locks.upgrade() {
+        let may_still_arrive = sent.is_retry || self.is_repeated.load(Ordering::Relaxed);
+        if may_still_arrive && let Some(locks) = self.locks.upgrade() {
             locks.table().on_late_rollback(self.up_to);
         }
-        // Keys between those of a request were removed before.
+        // A key in this range that was not in the request was unlocked by an earlier request.
         let (first, last) = sent.bounds;
         self.is_removed.lock()[first..=last].fill(true);
         if let Some(claim) = self.claim.upgrade() {
@@ -459,10 +470,10 @@ impl Unlock for LockRollback {
                     Ok(())
                 },
             };
-            let left = (0..self.keys.len())
-                .filter(|at| !self.is_removed.lock()[*at])
+            let still_locked = (0..self.keys.len())
+                .filter(|index| !self.is_removed.lock()[*index])
                 .collect();
-            let removed = fan_out(&self.cluster, &mut call, &work, left, policy).await;
+            let removed = fan_out(&self.cluster, &mut call, &work, still_locked, policy).await;
             self.is_repeated
                 .fetch_or(removed.is_err(), Ordering::Relaxed);
             Ok(removed?)

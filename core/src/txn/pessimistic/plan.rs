@@ -18,11 +18,11 @@ pub(crate) struct LockOptions {
     /// Whether the caller skips keys that other transactions hold. Their status is not checked
     /// while their pessimistic locks have not expired.
     pub(crate) skips_held: bool,
-    /// Whether it also reads the newest values.
+    /// Whether the call also reads the newest values.
     pub(crate) return_values: bool,
     /// Whether keys without a value stay unlocked.
     pub(crate) only_if_exists: bool,
-    /// Whether it fails for keys that have a value.
+    /// Whether the call fails for keys that have a value.
     pub(crate) must_not_exist: bool,
     /// Whether other transactions may share the locks.
     pub(crate) shared: bool,
@@ -91,7 +91,7 @@ pub(super) struct Plan {
     /// The keys to lock, sorted.
     pub(super) to_lock: Vec<Key>,
     /// The results for the keys that are locked already.
-    pub(super) known: BTreeMap<Key, LockedKey>,
+    pub(super) already_locked: BTreeMap<Key, LockedKey>,
 }
 
 /// Classifies keys by their flags in the transaction's buffer. Keys that are locked are not locked
@@ -101,14 +101,14 @@ pub(super) struct Plan {
 ///
 /// A key that must not exist is locked, and exists; or one that is locked in share mode is to be
 /// locked exclusively.
-pub(super) fn plan(
+pub(super) fn classify_keys(
     keys: &[Key],
-    flags: impl Fn(&Key) -> KeyFlags,
+    flags_of: impl Fn(&Key) -> KeyFlags,
     options: &LockOptions,
 ) -> Result<Plan> {
     let mut plan = Plan::default();
     for key in keys {
-        let flags = flags(key);
+        let flags = flags_of(key);
         let key = key.clone();
         let exists = flags.contains(KeyFlags::LOCKED_VALUE_EXISTS);
         if flags.is_locked_in_share_mode() && !options.shared {
@@ -124,7 +124,7 @@ pub(super) fn plan(
                 conflict_ts: None,
                 already_locked: true,
             };
-            plan.known.insert(key, locked);
+            plan.already_locked.insert(key, locked);
         } else {
             plan.to_lock.push(key);
         }
@@ -146,18 +146,21 @@ mod tests {
         };
         let keys = ["row", "new", "locked", "new"].map(Key::from);
         let plain = LockOptions::default();
-        let Plan { to_lock, known } = plan(&keys, flags, &plain).unwrap();
+        let Plan {
+            to_lock,
+            already_locked,
+        } = classify_keys(&keys, flags, &plain).unwrap();
         assert_eq!(to_lock, [Key::from("new")]);
-        let known: Vec<_> = known
+        let existence: Vec<_> = already_locked
             .into_iter()
             .map(|(key, it)| (key, it.exists))
             .collect();
-        assert_eq!(known, [("locked".into(), false), ("row".into(), true)]);
+        assert_eq!(existence, [("locked".into(), false), ("row".into(), true)]);
         let insert = LockOptions {
             must_not_exist: true,
             ..plain
         };
-        let planned = plan(&keys, flags, &insert);
+        let planned = classify_keys(&keys, flags, &insert);
         assert_eq!(planned, Err(Error::KeyExists { key: "row".into() }));
     }
 
@@ -174,7 +177,7 @@ mod tests {
                 ..LockOptions::default()
             };
             let flags = held.union(KeyFlags::LOCKED);
-            let planned = plan(&["k".into()], |_| flags, &options);
+            let planned = classify_keys(&["k".into()], |_| flags, &options);
             let needs_no_request = planned.as_ref().is_ok_and(|plan| plan.to_lock.is_empty());
             assert_eq!(
                 (planned.is_err(), needs_no_request),

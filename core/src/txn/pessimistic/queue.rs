@@ -1,9 +1,9 @@
 //! The wait of a call for the transaction's earlier work: its permit, and the removal of locks on
 //! its keys.
 //!
-//! A dropped lock call keeps its permit. If its store does not respond, a call behind it stops it.
-//! It then fails like one that has timed out: its keys are rolled back, and again after a late
-//! response.
+//! A dropped lock call keeps its permit. If its store does not respond, a later call in the queue
+//! stops it. The stopped call fails like one that has timed out: its keys are rolled back at once,
+//! and again after a late response.
 
 use std::pin::pin;
 use std::sync::{Arc, Weak};
@@ -52,6 +52,7 @@ impl TxnLocks {
         self.unless_ended(permit)
     }
 
+    /// Waits, without a deadline, until `permit` covers these distinct keys.
     pub(super) async fn permit_for_keys(
         &self,
         permit: &mut CallPermit,
@@ -72,33 +73,35 @@ impl TxnLocks {
         Ok(permit)
     }
 
-    /// Waits for the permit of a call that locks these sorted keys. It stops a dropped call on
-    /// other keys that is overdue, or has taken half of this call's time.
+    /// Awaits `acquire`, the wait for the permit of a call that locks these sorted keys.
+    ///
+    /// Meanwhile it stops dropped calls on other keys: at first those that have had no response
+    /// for [`OVERDUE`], and all of them once half of the time to the deadline has passed.
     pub(super) async fn wait_for_permit(
         &self,
         io: &Io<'_>,
         deadline: Option<Instant>,
         keys: &[Key],
-        permit: impl Future<Output = ()>,
+        acquire: impl Future<Output = ()>,
     ) -> Result<()> {
-        let mut permit = pin!(permit);
+        let mut acquire = pin!(acquire);
         io.expect_wait(true);
-        if poll_immediate(permit.as_mut()).await.is_some() {
+        if poll_immediate(acquire.as_mut()).await.is_some() {
             return Ok(());
         }
 
         let mut now = io.now();
-        let halfway = deadline.map(|end| now + end.since(now) / 2);
+        let halfway = deadline.map(|deadline| now + deadline.since(now) / 2);
         loop {
-            let end = halfway.filter(|at| now < *at).or(deadline);
-            let next = earliest(end, Some(now + CHECK_INTERVAL));
-            let late = match until(io, next, Why::EarlierLockCall, permit.as_mut()).await {
-                Err(late @ Error::DeadlineExceeded(_)) => late,
-                ended => return ended,
+            let phase_end = halfway.filter(|at| now < *at).or(deadline);
+            let check_at = earliest(phase_end, Some(now + CHECK_INTERVAL));
+            let timeout = match until(io, check_at, Why::EarlierLockCall, acquire.as_mut()).await {
+                Err(error @ Error::DeadlineExceeded(_)) => error,
+                result => return result,
             };
             now = io.now();
-            if deadline.is_some_and(|end| now >= end) {
-                return Err(self.cluster().explain(late, &self.removals.tasks, now));
+            if deadline.is_some_and(|deadline| now >= deadline) {
+                return Err(self.cluster().explain(timeout, &self.removals.tasks, now));
             }
 
             let silence = if halfway.is_some_and(|at| now >= at) {
@@ -114,9 +117,9 @@ impl TxnLocks {
 
     pub(super) fn add_call(&self, call: &Arc<impl RunningCall + 'static>) {
         let mut calls = self.calls.lock();
-        calls.retain(|call| call.strong_count() > 0);
-        let call = Arc::downgrade(call);
-        calls.push(call);
+        calls.retain(|other| other.strong_count() > 0);
+        let weak = Arc::downgrade(call);
+        calls.push(weak);
     }
 
     pub(super) fn running_calls(&self) -> Vec<Arc<dyn RunningCall>> {
@@ -140,6 +143,9 @@ impl TxnLocks {
         let deadline = call_options.wait_deadline(io);
         let wait = self.releasing.wait_for(keys);
         let released = until(io, deadline, Why::EarlierLockCall, wait).await;
-        released.map_err(|late| self.cluster().explain(late, &self.removals.tasks, io.now()))
+        released.map_err(|error| {
+            self.cluster()
+                .explain(error, &self.removals.tasks, io.now())
+        })
     }
 }

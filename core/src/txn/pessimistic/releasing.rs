@@ -2,7 +2,8 @@
 //!
 //! A pessimistic rollback would also remove a new lock of its keys at the same `for_update_ts`. So
 //! a key is not locked again before its rollback has had a response, or later locks have a higher
-//! timestamp. Each key counts by itself: a store that hangs holds up no other store's keys.
+//! timestamp. Each key is tracked separately, so a store that hangs does not delay the keys of
+//! other stores.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -20,13 +21,14 @@ pub(super) struct ReleasingKeys {
 #[derive(Default)]
 struct ReleasingState {
     /// The number of removals of each key.
-    keys: BTreeMap<Key, usize>,
+    claim_counts: BTreeMap<Key, usize>,
     waiting: Vec<Waker>,
 }
 
 /// The keys of one removal. Dropping it frees them all.
 pub(super) struct ReleaseClaim {
-    all: Arc<ReleasingKeys>,
+    releasing: Arc<ReleasingKeys>,
+    /// An entry is `None` once its key is freed.
     keys: Mutex<Vec<Option<Key>>>,
 }
 
@@ -34,17 +36,16 @@ impl ReleasingKeys {
     pub(super) fn claim(self: &Arc<Self>, keys: &[Key]) -> Arc<ReleaseClaim> {
         let mut state = self.state.lock();
         for key in keys {
-            *state.keys.entry(key.clone()).or_default() += 1;
+            *state.claim_counts.entry(key.clone()).or_default() += 1;
         }
-        let keys = Mutex::new(keys.iter().cloned().map(Some).collect());
         Arc::new(ReleaseClaim {
-            all: self.clone(),
-            keys,
+            releasing: self.clone(),
+            keys: Mutex::new(keys.iter().cloned().map(Some).collect()),
         })
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.state.lock().keys.is_empty()
+        self.state.lock().claim_counts.is_empty()
     }
 
     /// Waits until these keys are free. The caller's permit keeps them from being claimed again.
@@ -64,7 +65,7 @@ impl ReleasingKeys {
     ) -> impl Future<Output = ()> {
         poll_fn(move |cx| {
             let mut state = self.state.lock();
-            if is_free(&state.keys) {
+            if is_free(&state.claim_counts) {
                 return Poll::Ready(());
             }
             if !state.waiting.iter().any(|it| it.will_wake(cx.waker())) {
@@ -79,15 +80,15 @@ impl ReleaseClaim {
     /// Frees the keys at these indexes.
     pub(super) fn free(&self, indexes: impl Iterator<Item = usize>) {
         let mut keys = self.keys.lock();
-        let mut state = self.all.state.lock();
+        let mut state = self.releasing.state.lock();
         for index in indexes {
             let Some(key) = keys[index].take() else {
                 continue;
             };
-            match state.keys.get_mut(&key) {
+            match state.claim_counts.get_mut(&key) {
                 Some(count) if *count > 1 => *count -= 1,
                 _ => {
-                    state.keys.remove(&key);
+                    state.claim_counts.remove(&key);
                 }
             }
         }

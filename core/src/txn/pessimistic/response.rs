@@ -9,7 +9,8 @@ use crate::txn::key_error::KeyFailure;
 use crate::txn::lock::{TxnLock, locked};
 
 /// The holder of a lock that changed within this many milliseconds counts as alive. TiKV reports
-/// that time after a request has waited. (client-go: `skipResolveThresholdMs`)
+/// the time since that change after a request has waited; zero means that it is not reported.
+/// (client-go: `skipResolveThresholdMs`)
 const RECENT_MS: u64 = 300;
 
 /// The meaning of a response.
@@ -53,16 +54,30 @@ pub(super) enum Blocker {
     },
 }
 
-/// Classifies the response to a request for `keys` keys. Of several errors the first that is final
-/// decides.
+/// Classifies the response to a request for `key_count` keys.
 pub(super) fn judge(
     response: kvrpcpb::PessimisticLockResponse,
-    keys: usize,
+    key_count: usize,
     options: &LockOptions,
 ) -> LockResponseVerdict {
+    if let Some(verdict) = judge_errors(response.errors, options) {
+        return verdict;
+    }
+    match &response.results[..] {
+        [result] if key_count == 1 => judge_forced(result, options),
+        _ => judge_normal(response.not_founds, response.values, key_count, options),
+    }
+}
+
+/// Judges the key errors of a response; `None` if there are none. The first error that is not a
+/// lock decides.
+fn judge_errors(
+    errors: Vec<kvrpcpb::KeyError>,
+    options: &LockOptions,
+) -> Option<LockResponseVerdict> {
     let mut held = None;
     let mut to_resolve = Vec::new();
-    for error in response.errors {
+    for error in errors {
         let is_recent =
             |lock: &kvrpcpb::LockInfo| (1..RECENT_MS).contains(&lock.duration_to_last_update_ms);
         let is_alive = error.locked.as_deref().is_some_and(is_recent);
@@ -77,39 +92,45 @@ pub(super) fn judge(
                 if options.for_update_ts.is_none()
                     && conflict.reason == ConflictReason::PessimisticRetry =>
             {
-                return LockResponseVerdict::Blocked(Blocker::NewerVersion(conflict));
+                return Some(LockResponseVerdict::Blocked(Blocker::NewerVersion(
+                    conflict,
+                )));
             }
-            failure => return LockResponseVerdict::Fail(failure.into_error()),
+            failure => return Some(LockResponseVerdict::Fail(failure.into_error())),
         }
     }
-    if let Some(held) = held {
-        return LockResponseVerdict::Blocked(Blocker::Locks { held, to_resolve });
-    }
-    if let [result] = &response.results[..]
-        && keys == 1
-    {
-        return judge_forced(result, options);
-    }
+    held.map(|held| LockResponseVerdict::Blocked(Blocker::Locks { held, to_resolve }))
+}
 
-    let expected_values = if options.return_values { keys } else { 0 };
-    if response.not_founds.len() != keys || response.values.len() != expected_values {
-        let found = response.not_founds.len();
-        let values = response.values.len();
+/// Judges the results of a request with `WakeUpModeNormal`.
+fn judge_normal(
+    not_founds: Vec<bool>,
+    values: Vec<Bytes>,
+    key_count: usize,
+    options: &LockOptions,
+) -> LockResponseVerdict {
+    let result_count = not_founds.len();
+    let value_count = values.len();
+    let expected_values = if options.return_values { key_count } else { 0 };
+    if result_count != key_count || value_count != expected_values {
         return LockResponseVerdict::Fail(Error::protocol(format!(
-            "{keys} keys were locked, the response has {found} results and {values} values"
+            "{key_count} keys were locked, the response has {result_count} results and \
+             {value_count} values"
         )));
     }
-    let mut values = response.values.into_iter();
-    let found = response.not_founds.into_iter().map(|not_found| {
+
+    let mut values = values.into_iter();
+    let mut results = Vec::with_capacity(key_count);
+    for not_found in not_founds {
         // An absent key has an entry in `values` too.
         let value = values.next();
-        LockedValue {
+        results.push(LockedValue {
             value: if not_found { None } else { value },
             exists: !not_found,
             conflict_ts: Timestamp::ZERO,
-        }
-    });
-    LockResponseVerdict::Locked(found.collect())
+        });
+    }
+    LockResponseVerdict::Locked(results)
 }
 
 /// Judges the result of a request with `WakeUpModeForceLock`.

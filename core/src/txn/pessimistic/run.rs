@@ -25,7 +25,6 @@ impl LockCall {
     /// Locks the keys, and records the result in the lock table before it releases the permit.
     pub(super) async fn run(&self, io: &Io<'_>, permit: CallPermit) -> Result<()> {
         let locks = &self.locks;
-        let wanted = &self.wanted;
         locks.removals.tasks.add(io);
         let locked = {
             let abandoned = self.abandoned.wait();
@@ -40,36 +39,44 @@ impl LockCall {
                 work
             ));
             match select(work, pin!(self.stopped.wait())).await {
-                Either::Left((locked, _)) => locked,
-                // It has no caller, or the transaction was rolled back.
-                Either::Right(_) => Err(Error::TransactionEnded),
+                Either::Left((Ok(result), _)) => result,
+                // The call was abandoned, and has then made no progress for too long.
+                Either::Left((Err(error), _)) => Err(possibly_applied(error)),
+                // A later call has stopped this one. It has no caller, or the transaction was
+                // rolled back.
+                Either::Right(_) => Err(possibly_applied(Error::TransactionEnded)),
             }
         };
 
         self.roll_back_late_requests(io);
-        let (error, may_be_applied) = match locked {
-            Ok(Ok(())) => {
-                locks.with(|table, buffer| table.on_locked(buffer, wanted, &self.progress.lock()));
-                return Ok(());
-            }
-            Ok(Err(failed)) => (failed.error, failed.may_be_applied),
-            Err(stopped) => (stopped, true),
+        let Err(failed) = locked else {
+            let wanted = &self.wanted;
+            locks.with(|table, buffer| table.on_locked(buffer, wanted, &self.progress.lock()));
+            return Ok(());
         };
+        self.roll_back_sent_keys(io, failed.may_be_applied);
+        // A removal only begins with a permit, so the permit is released after the call above.
+        drop(permit);
+        Err(failed.error)
+    }
 
-        let copy = |item: &usize| unattended::copy_key(&wanted.keys[*item]);
-        let sent = self.sent_keys.take(|_| false).iter().map(copy).collect();
+    /// Records the failure of the call, and starts to remove the locks that it may have taken.
+    fn roll_back_sent_keys(&self, io: &Io<'_>, may_be_applied: bool) {
+        let locks = &self.locks;
+        let wanted = &self.wanted;
+        let sent_items = self.sent_keys.take(|_| false);
+        let copy_key = |item: usize| unattended::copy_key(&wanted.keys[item]);
+        let sent = sent_items.into_iter().map(copy_key).collect();
         let release =
             locks.with(|table, buffer| table.on_failed(buffer, wanted, sent, may_be_applied));
         locks.pass_late_rollbacks();
         locks.remove_later(io, &self.call_options, release);
-        drop(permit);
-        Err(error)
     }
 
     async fn lock_all(&self, io: &Io<'_>) -> Result<(), Failed> {
         let mut call = Call::new(io, &self.call_options, budget::PESSIMISTIC_LOCK_MS)
             .with_deadline(self.deadline)
-            .with_late_requests(&self.late)
+            .with_late_requests(&self.late_requests)
             .in_stage(TxnStage::Locking);
         let cluster = self.locks.cluster();
         let keys = &self.wanted.keys;
@@ -78,9 +85,13 @@ impl LockCall {
         // A late rollback would remove locks at or below its timestamp. In that case the requests
         // use a new timestamp, and a read finds the commits in between.
         let read_at = self.wanted.options.read_at();
-        let unchecked = read_at.filter(|at| self.is_below_late_rollback(*at));
-        self.progress.lock().read_at = if unchecked.is_some() { None } else { read_at };
-        self.progress.lock().found = vec![None; keys.len()];
+        let unchecked_read_at = read_at.filter(|at| self.is_below_late_rollback(*at));
+        self.progress.lock().read_at = if unchecked_read_at.is_some() {
+            None
+        } else {
+            read_at
+        };
+        self.progress.lock().locked_values = vec![None; keys.len()];
         let reached = self.reach_for_update_ts(&mut call).await;
         reached.map_err(Failed::unsent)?;
 
@@ -88,28 +99,28 @@ impl LockCall {
         // The other locks name the primary, so it has to be locked, and kept alive while they
         // wait.
         policy.first = self.wanted.is_first.then_some(0);
-        let work = Locking { call: self, io };
-        let all = (0..keys.len()).collect();
-        fan_out(cluster, &mut call, &work, all, policy).await?;
+        let work = Locking {
+            lock_call: self,
+            io,
+        };
+        let items = (0..keys.len()).collect();
+        fan_out(cluster, &mut call, &work, items, policy).await?;
 
-        let finished = self.finish(&mut call, unchecked).await;
-        finished.map_err(|error| Failed {
-            error,
-            may_be_applied: true,
-        })
+        let finished = self.finish(&mut call, unchecked_read_at).await;
+        finished.map_err(possibly_applied)
     }
 
     /// As [`lock_all`](Self::lock_all), for a call whose [conflicts](super::conflicts) are checked.
     async fn lock_all_and_check(&self, io: &Io<'_>) -> Result<(), Failed> {
         // The locks do not wait for this timestamp, so they need neither PD nor its round trip.
-        let timestamp = boxed(async {
-            let mut once = CallOptions::clone(&self.call_options);
-            once.retries = false;
-            let mut call = Call::new(io, &once, budget::TSO_MS).in_background();
+        let fetch_began_at = boxed(async {
+            let mut without_retries = CallOptions::clone(&self.call_options);
+            without_retries.retries = false;
+            let mut call = Call::new(io, &without_retries, budget::TSO_MS).in_background();
             let began_at = self.locks.cluster().oracle.timestamp(&mut call).await;
             self.with_conflicts(|met| met.began_at = began_at.ok());
         });
-        let locked = match select(timestamp, pin!(self.lock_all(io))).await {
+        let locked = match select(fetch_began_at, pin!(self.lock_all(io))).await {
             Either::Left(((), locking)) => locking.await,
             Either::Right((locked, _)) => locked,
         };
@@ -133,8 +144,8 @@ impl LockCall {
 
     /// Removes the locks that late requests take, in the background.
     fn roll_back_late_requests(&self, io: &Io<'_>) {
-        plant!(UndoBeforeResponse => drop(self.late.take()));
-        let Some(late) = self.late.take() else {
+        plant!(UndoBeforeResponse => drop(self.late_requests.take()));
+        let Some(late_requests) = self.late_requests.take() else {
             return;
         };
         self.locks.after_commit.get_or_init(Default::default);
@@ -144,18 +155,25 @@ impl LockCall {
         io.spawn("pessimistic_rollback", move |io| async move {
             let _running = running;
             let codec = locks.cluster().regions.codec();
-            let prefix = codec.prefix().map_or(0, |it| it.len());
-            while let Some(keys) = late.next().await {
-                let keys = keys.iter().map(|key| Key::from(key.slice(prefix..)));
+            let prefix_len = codec.prefix().map_or(0, |prefix| prefix.len());
+            while let Some(prefixed_keys) = late_requests.next().await {
+                let keys = prefixed_keys
+                    .iter()
+                    .map(|key| Key::from(key.slice(prefix_len..)));
                 locks.remove_late(&io, &call_options, keys.collect()).await;
             }
         });
     }
 
-    /// Completes the results, once all keys are locked.
-    async fn finish(&self, call: &mut Call<'_>, unchecked: Option<Timestamp>) -> Result<()> {
+    /// Completes the results, once all keys are locked. `unchecked_read_at` is the caller's read
+    /// timestamp, if the requests could not use it to find conflicts.
+    async fn finish(
+        &self,
+        call: &mut Call<'_>,
+        unchecked_read_at: Option<Timestamp>,
+    ) -> Result<()> {
         let options = &self.wanted.options;
-        if let Some(read_at) = unchecked {
+        if let Some(read_at) = unchecked_read_at {
             boxed(self.find_conflict(call, read_at)).await?;
         }
         if options.shared {
@@ -174,14 +192,15 @@ impl LockCall {
                 Err(Error::WriteConflict(conflict)) => conflict,
                 other => return other.map(drop),
             };
+            // Only a statement continues after a conflict: its results report the newest commit.
             if self.wanted.options.read_ts.is_none() || conflict.conflict_commit_ts <= at {
                 conflict.start_ts = self.locks.start_ts;
                 conflict.reason = ConflictReason::PessimisticRetry;
                 return Err(Error::WriteConflict(conflict));
             }
             at = conflict.conflict_commit_ts;
-            for found in self.progress.lock().found.iter_mut().flatten() {
-                found.conflict_ts = found.conflict_ts.max(at);
+            for locked in self.progress.lock().locked_values.iter_mut().flatten() {
+                locked.conflict_ts = locked.conflict_ts.max(at);
             }
         }
     }
@@ -213,9 +232,9 @@ impl LockCall {
     async fn complete_shared(&self, call: &Call<'_>) -> Result<()> {
         // Nobody else can commit to the keys now.
         for (index, row) in self.read_absent(call, ValueRequest::Value).await? {
-            if let Some(found) = &mut self.progress.lock().found[index] {
-                found.value = self.wanted.options.return_values.then_some(row.value);
-                found.exists = true;
+            if let Some(locked) = &mut self.progress.lock().locked_values[index] {
+                locked.value = self.wanted.options.return_values.then_some(row.value);
+                locked.exists = true;
             }
         }
         Ok(())
@@ -226,13 +245,15 @@ impl LockCall {
     async fn read_absent(
         &self,
         call: &Call<'_>,
-        wanted: ValueRequest,
+        request: ValueRequest,
     ) -> Result<Vec<(usize, ReadValue)>> {
-        let exists =
-            |index: usize| matches!(&self.progress.lock().found[index], Some(it) if it.exists);
+        let exists = |index: usize| {
+            let progress = self.progress.lock();
+            matches!(&progress.locked_values[index], Some(value) if value.exists)
+        };
         let keys = self.wanted.keys.iter().cloned().enumerate();
         let (indexes, absent): (Vec<_>, Vec<_>) = keys.filter(|(index, _)| !exists(*index)).unzip();
-        let rows = self.read(call, &absent, Timestamp::MAX, wanted).await?;
+        let rows = self.read(call, &absent, Timestamp::MAX, request).await?;
         let present = |(index, row): (usize, Option<_>)| Some((index, row?));
         Ok(indexes.into_iter().zip(rows).filter_map(present).collect())
     }
@@ -244,7 +265,7 @@ impl LockCall {
         call: &Call<'_>,
         keys: &[Key],
         version: Timestamp,
-        wanted: ValueRequest,
+        request: ValueRequest,
     ) -> Result<Vec<Option<ReadValue>>> {
         if keys.is_empty() {
             return Ok(Vec::new());
@@ -255,9 +276,17 @@ impl LockCall {
         };
         let mut call_options = CallOptions::clone(&self.call_options);
         call_options.set_reads(|reads| reads.isolation = isolation);
-        let mut call = Call::new(call.io(), &call_options, budget::PESSIMISTIC_LOCK_MS)
+        let mut read_call = Call::new(call.io(), &call_options, budget::PESSIMISTIC_LOCK_MS)
             .with_deadline(self.deadline);
         let reader = SnapshotReader::new(self.locks.services.clone(), version);
-        reader.batch_get(&mut call, keys, wanted).await
+        reader.batch_get(&mut read_call, keys, request).await
+    }
+}
+
+/// A failure after which the call's requests may have locked keys.
+fn possibly_applied(error: Error) -> Failed {
+    Failed {
+        error,
+        may_be_applied: true,
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::batch::LockCall;
-use super::call::LockProgress;
+use super::call::{LockProgress, Wanted};
 use super::call_order::CallPermit;
 use super::conflicts::MetConflicts;
 use super::locks::TxnLocks;
@@ -18,10 +18,18 @@ use crate::driver::Io;
 use crate::task::detached;
 use crate::telemetry::metrics::TxnMeasure;
 
+/// The plan of a call that holds its permit.
+struct FinalPlan {
+    plan: Plan,
+    /// Whether the call has taken over its only new lock from the statement's previous attempt, and
+    /// so needs no request.
+    is_derived: bool,
+}
+
 impl TxnLocks {
     /// Locks keys, and returns the result for each. Fails at a lock wait timeout, a deadlock, a key
-    /// that must not exist, an unavailable region, or a shared lock as the transaction's first. The
-    /// locks that this call took are removed in the background.
+    /// that must not exist, an unavailable region, or a shared lock as the transaction's first.
+    /// After a failure, the locks that this call took are removed in the background.
     pub(crate) async fn lock(
         self: &Arc<Self>,
         io: &Io<'_>,
@@ -29,70 +37,78 @@ impl TxnLocks {
         keys: &[Key],
         mut options: LockOptions,
     ) -> Result<BTreeMap<Key, LockedKey>> {
-        // The call is no part of a statement that begins while it waits for its permit.
+        // Read before the wait for the permit: the call does not belong to a statement that begins
+        // during that wait.
         let is_in_statement = self.table().has_statement();
         options.is_permanent |= !is_in_statement;
         let plan = self.with(|table, buffer| table.plan(buffer, keys, &options, false))?;
         if plan.to_lock.is_empty() {
-            return Ok(plan.known);
+            return Ok(plan.already_locked);
         }
 
         let began = io.now();
         let call = Call::new(io, call_options, budget::TSO_MS);
         if options.shared {
             // Checked first, so that a refusal leaves the transaction unchanged.
-            let call = call.step(budget::UNLIMITED);
-            boxed(self.cluster().stores.require(&call, Feature::SharedLocks)).await?;
+            let step = call.step(budget::UNLIMITED);
+            boxed(self.cluster().stores.require(&step, Feature::SharedLocks)).await?;
         }
 
-        let all = sorted_keys(plan.known.into_keys().chain(plan.to_lock).collect());
-        let permit = self.enter_for_keys(io, call_options, &all).await?;
+        let all_keys = sorted_keys(
+            plan.already_locked
+                .into_keys()
+                .chain(plan.to_lock)
+                .collect(),
+        );
+        let permit = self.enter_for_keys(io, call_options, &all_keys).await?;
 
         // Earlier calls may have locked some of the keys meanwhile.
-        let lock_ttl = call_options.config.txn.lock_ttl;
-        let mut is_derived = false;
-        let mut plan = self.with(|table, buffer| {
-            let mut plan = table.plan(buffer, keys, &options, true)?;
-            if !is_in_statement || permit.is_shared() || plan.to_lock.is_empty() {
-                return Ok(plan);
-            }
-            options = table.for_statement(&plan, options)?;
-            let derived = table.take_over(buffer, &plan, &options, io.now(), lock_ttl);
-            is_derived = derived.is_some();
-            plan.known.extend(derived);
-            Result::<_>::Ok(plan)
-        })?;
-        if plan.to_lock.is_empty() {
-            return Ok(plan.known);
+        let joins_statement = is_in_statement && !permit.is_shared();
+        let planned =
+            self.plan_with_permit(io, call_options, keys, &mut options, joins_statement)?;
+        if planned.plan.to_lock.is_empty() {
+            return Ok(planned.plan.already_locked);
         }
 
-        let locked = if is_derived {
+        let locked = if planned.is_derived {
             io.note(TxnMeasure::FairLocks {
                 kind: "derived",
-                keys: plan.to_lock.len(),
+                keys: planned.plan.to_lock.len(),
             });
             Ok(BTreeMap::new())
         } else {
-            self.run(call, call_options, &plan, options, began, permit)
+            self.run(call, call_options, &planned.plan, options, began, permit)
                 .await
         };
+        record_stats(io, call_options, &planned, &options, began, &locked);
 
-        call_options.update_stats(|report| {
-            let stats = &mut report.locking;
-            stats.calls.add(1, io.now().since(began));
-            stats.keys += plan.to_lock.len() as u64;
-            stats.fair_derived += u64::from(is_derived);
-            if options.read_ts.is_some()
-                && let Ok(locked) = &locked
-            {
-                for key in locked.values() {
-                    stats.fair_new += u64::from(options.locks(key.exists));
-                    stats.with_conflict += u64::from(key.conflict_ts.is_some());
-                }
+        let mut results = planned.plan.already_locked;
+        results.append(&mut locked?);
+        Ok(results)
+    }
+
+    /// Plans a call that holds its permit. If the call `joins_statement`, adapts `options` to the
+    /// statement, and tries to take over a lock of the previous attempt.
+    fn plan_with_permit(
+        &self,
+        io: &Io<'_>,
+        call_options: &CallOptions,
+        keys: &[Key],
+        options: &mut LockOptions,
+        joins_statement: bool,
+    ) -> Result<FinalPlan> {
+        let lock_ttl = call_options.config.txn.lock_ttl;
+        self.with(|table, buffer| {
+            let mut plan = table.plan(buffer, keys, options, true)?;
+            let mut is_derived = false;
+            if joins_statement && !plan.to_lock.is_empty() {
+                *options = table.for_statement(&plan, *options)?;
+                let derived = table.take_over(buffer, &plan, options, io.now(), lock_ttl);
+                is_derived = derived.is_some();
+                plan.already_locked.extend(derived);
             }
-        });
-        plan.known.append(&mut locked?);
-        Ok(plan.known)
+            Ok(FinalPlan { plan, is_derived })
+        })
     }
 
     /// The record for a call whose conflicts are checked. Calls with options that `tikv-client`
@@ -122,9 +138,10 @@ impl TxnLocks {
         let io = call.io();
         let config = call.config();
         let cluster = self.cluster();
-        let count = plan.to_lock.len();
-        let has_locks = self.table().has_locks();
-        if !has_locks {
+        let key_count = plan.to_lock.len();
+        // Read before `begin_requests`, which may choose a primary.
+        let had_locks = self.table().has_locks();
+        if !had_locks {
             cluster.background.admit_transaction()?;
         }
         let running = cluster.background.begin().ok_or(Error::Closed)?;
@@ -139,46 +156,89 @@ impl TxnLocks {
 
         let mut wanted = self.table().begin_requests(plan, options)?;
         wanted.is_forced &= !config.next_gen;
-        let call = Arc::new(LockCall {
+        let lock_call = self.new_lock_call(&call, call_options, wanted, began, had_locks);
+        self.add_call(&lock_call);
+        note_fair_locks(io, &options, "new", key_count);
+
+        let task_call = lock_call.clone();
+        let _abandon = OnDrop(|| lock_call.abandon());
+        let task = detached(io, "lock_keys", move |io| async move {
+            let _running = running;
+            let _queued = queued;
+            let result = task_call.run(&io, permit).await;
+            task_call.on_task_ended();
+            result
+        });
+        // The wait itself fails only if the driver has dropped the task.
+        let locked = task.await?;
+        locked?;
+
+        let results = lock_call.progress.lock().take_results(&lock_call.wanted);
+        let conflicts = results.values().filter(|key| key.conflict_ts.is_some());
+        note_fair_locks(io, &options, "locked_with_conflict", conflicts.count());
+        let forced_count = usize::from(lock_call.wanted.is_forced);
+        note_fair_locks(io, &options, "non_force_lock", key_count - forced_count);
+        Ok(results)
+    }
+
+    /// Creates the state that the caller shares with the task. `had_locks` is whether the
+    /// transaction had any lock before this call.
+    fn new_lock_call(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        call_options: &Arc<CallOptions>,
+        wanted: Wanted,
+        began: Instant,
+        had_locks: bool,
+    ) -> Arc<LockCall> {
+        let options = wanted.options;
+        let key_count = wanted.keys.len();
+        let lock_ttl = call.config().txn.lock_ttl;
+        Arc::new(LockCall {
             locks: self.clone(),
             call_options: call_options.clone(),
             wanted,
             progress: Mutex::new(LockProgress {
-                served_at: io.now(),
+                served_at: call.io().now(),
                 ..Default::default()
             }),
             wait: LockWait::new(began, options.timeout, call.deadline()),
             deadline: call.deadline(),
-            is_only_lock: !has_locks && count == 1,
+            is_only_lock: !had_locks && key_count == 1,
             is_cancelled: false.into(),
             abandoned: Default::default(),
             stopped: Default::default(),
-            sent_keys: SentItems::none_of(count),
-            late: LateRequests::new(config.txn.lock_ttl, cluster.late_requests.clone()),
+            sent_keys: SentItems::none_of(key_count),
+            late_requests: LateRequests::new(lock_ttl, self.cluster().late_requests.clone()),
             task: Mutex::default(),
             conflicts: self.watch_conflicts(&options),
-        });
-        self.add_call(&call);
-        note_fair_locks(io, &options, "new", count);
-
-        let caller = call.clone();
-        let _abandon = OnDrop(|| caller.abandon());
-        let locked = detached(io, "lock_keys", move |io| async move {
-            let _running = running;
-            let _queued = queued;
-            let result = call.run(&io, permit).await;
-            call.on_task_ended();
-            result
-        });
-        locked.await??;
-
-        let results = caller.progress.lock().results(&caller.wanted);
-        let conflicts = results.values().filter(|key| key.conflict_ts.is_some());
-        note_fair_locks(io, &options, "locked_with_conflict", conflicts.count());
-        let forced = usize::from(caller.wanted.is_forced);
-        note_fair_locks(io, &options, "non_force_lock", count - forced);
-        Ok(results)
+        })
     }
+}
+
+/// Adds a call that has ended with `locked` to the caller's statistics.
+fn record_stats(
+    io: &Io<'_>,
+    call_options: &CallOptions,
+    planned: &FinalPlan,
+    options: &LockOptions,
+    began: Instant,
+    locked: &Result<BTreeMap<Key, LockedKey>>,
+) {
+    call_options.update_stats(|report| {
+        let stats = &mut report.locking;
+        stats.calls.add(1, io.now().since(began));
+        stats.keys += planned.plan.to_lock.len() as u64;
+        stats.fair_derived += u64::from(planned.is_derived);
+        if options.read_ts.is_some()
+            && let Ok(results) = locked
+        {
+            for result in results.values() {
+                stats.fair_new += u64::from(options.locks(result.exists));
+                stats.with_conflict += u64::from(result.conflict_ts.is_some());
+            }
+        }
+    });
 }
 
 /// Counts keys in the metrics of fair locking, if their call belongs to a statement.

@@ -17,7 +17,7 @@ use crate::txn::buffer::KeyFlags;
 pub(super) struct Statement {
     /// The timestamp at which the attempt reads.
     pub(super) read_ts: Timestamp,
-    /// Whether there was an attempt before.
+    /// Whether there was a previous attempt.
     pub(super) is_retried: bool,
     /// Whether the caller has finished or dropped the statement.
     is_dropped: bool,
@@ -36,7 +36,8 @@ pub(super) struct Statement {
 /// A lock of a statement.
 #[derive(Clone, Debug)]
 pub(super) struct Held {
-    pub(super) found: LockedValue,
+    /// The state of the key when it was locked.
+    pub(super) locked: LockedValue,
     /// The primary that the lock names.
     pub(super) primary: Key,
     /// The send time of the lock's request. The lock lives for the lock TTL from then on.
@@ -76,9 +77,9 @@ pub(super) struct Settled {
 }
 
 impl Held {
-    pub(super) fn new(found: LockedValue, primary: Key, sent_at: Instant) -> Self {
+    pub(super) fn new(locked: LockedValue, primary: Key, sent_at: Instant) -> Self {
         Held {
-            found,
+            locked,
             primary,
             sent_at,
             is_permanent: false,
@@ -86,9 +87,19 @@ impl Held {
         }
     }
 
+    /// Whether the known state of the key is all that a call with these options needs.
+    fn satisfies(&self, options: &LockOptions) -> bool {
+        if self.locked.exists {
+            let lacks_value = options.return_values && self.locked.value.is_none();
+            !options.must_not_exist && !lacks_value
+        } else {
+            !options.only_if_exists
+        }
+    }
+
     /// The flags that the key would have if the transaction had locked it.
     pub(super) fn flags(&self) -> KeyFlags {
-        if self.found.exists {
+        if self.locked.exists {
             KeyFlags::LOCKED.union(KeyFlags::LOCKED_VALUE_EXISTS)
         } else {
             KeyFlags::LOCKED
@@ -102,7 +113,7 @@ impl Statement {
         self.read_ts = read_ts;
         self.is_retried = false;
         self.is_dropped = false;
-        self.forget_read_conflict();
+        self.clear_conflict_if_read();
     }
 
     /// Notes that the caller has dropped the statement. Its locks stay until [`Ending::Cancel`].
@@ -120,7 +131,8 @@ impl Statement {
         self.cancellations > 0
     }
 
-    fn forget_read_conflict(&mut self) {
+    /// Clears `conflict_ts` if the attempt reads that commit.
+    fn clear_conflict_if_read(&mut self) {
         if self.conflict_ts <= self.read_ts {
             self.conflict_ts = Timestamp::ZERO;
         }
@@ -136,7 +148,7 @@ impl Statement {
         !self.current.is_empty()
     }
 
-    /// Whether a key is still locked for the attempt before.
+    /// Whether a key is still locked for the previous attempt.
     pub(super) fn was_locked(&self, key: &Key) -> bool {
         self.previous.contains_key(key)
     }
@@ -163,7 +175,7 @@ impl Statement {
         self.previous.remove(key).is_some()
     }
 
-    /// Notes a request with `only_if_exists`. If the attempt before has locked the key, TiKV
+    /// Notes a request with `only_if_exists`. If the previous attempt has locked the key, TiKV
     /// rewrites the lock even if it reports the key as absent.
     pub(super) fn note_rewritten(&mut self, key: &Key) {
         if let Some(held) = self.previous.get_mut(key) {
@@ -179,48 +191,37 @@ impl Statement {
         }
     }
 
-    /// Takes over a lock from the attempt before, without a request. Returns `None` if the lock has
-    /// to be requested again: it names another primary, was rewritten or may have expired, or the
-    /// known state of the key does not satisfy `options`.
+    /// Takes over a lock from the previous attempt, without a request. Returns `None` if the lock
+    /// has to be requested again: it names another primary, was rewritten or may have expired, or
+    /// the known state of the key does not satisfy `options`.
     pub(super) fn take_over(
         &mut self,
         key: &Key,
         primary: &Key,
         options: &LockOptions,
-        expired: impl Fn(Instant) -> bool,
+        is_expired: impl Fn(Instant) -> bool,
     ) -> Option<LockedKey> {
         let held = self.previous.get(key)?;
-        let found = &held.found;
-        let is_value_known = found.value.is_some() || !found.exists;
-        let is_wanted = if found.exists {
-            !options.must_not_exist
-        } else {
-            !options.only_if_exists
-        };
-        let is_usable = held.primary == *primary
-            && !held.is_rewritten
-            && !expired(held.sent_at)
-            && (is_value_known || !options.return_values)
-            && is_wanted;
-        if !is_usable {
+        let is_intact = held.primary == *primary && !held.is_rewritten && !is_expired(held.sent_at);
+        if !is_intact || !held.satisfies(options) {
             return None;
         }
 
         let mut held = self.previous.remove(key)?;
         // This attempt reads the commit that was a conflict for the previous one.
-        held.found.conflict_ts = Timestamp::ZERO;
-        let locked = LockedKey {
+        held.locked.conflict_ts = Timestamp::ZERO;
+        let result = LockedKey {
             value: if options.return_values {
-                held.found.value.clone()
+                held.locked.value.clone()
             } else {
                 None
             },
-            exists: held.found.exists,
+            exists: held.locked.exists,
             conflict_ts: None,
             already_locked: false,
         };
         self.current.insert(key.clone(), held);
-        Some(locked)
+        Some(result)
     }
 
     /// Ends the attempt.
@@ -229,9 +230,9 @@ impl Statement {
             // The next statement may have begun, and read before a call of this one locked a key
             // permanently.
             let kept = self.current.values().filter(|held| held.is_permanent);
-            let conflicts = kept.map(|held| held.found.conflict_ts);
+            let conflicts = kept.map(|held| held.locked.conflict_ts);
             self.conflict_ts = conflicts.fold(self.conflict_ts, Timestamp::max);
-            self.forget_read_conflict();
+            self.clear_conflict_if_read();
         } else {
             self.conflict_ts = Timestamp::ZERO;
         }
@@ -243,7 +244,7 @@ impl Statement {
         };
         for (key, held) in std::mem::take(&mut self.current) {
             if ending == Ending::Finish || held.is_permanent {
-                settled.kept.insert(key, held.found.exists);
+                settled.kept.insert(key, held.locked.exists);
             } else if ending == Ending::Cancel {
                 settled.released.insert(key);
             } else {
@@ -270,7 +271,7 @@ mod tests {
     /// A lock of a key that has a value, which names `primary` and was requested at `sent_ms`.
     fn held(primary: &str, sent_ms: u64, value: Option<&'static str>, newer: u64) -> Held {
         Held {
-            found: LockedValue {
+            locked: LockedValue {
                 value: value.map(Into::into),
                 exists: true,
                 conflict_ts: newer.into(),
@@ -360,7 +361,7 @@ mod tests {
         let mut statement = Statement::default();
         let key = Key::from("k");
         let mut absent = held("k", 0, None, 0);
-        absent.found.exists = false;
+        absent.locked.exists = false;
         statement.add(key.clone(), absent);
         assert_eq!(
             statement.current(&key).map(Held::flags),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::base::Instant;
 
 /// The margin between the end of the wait and the caller's deadline, so that the caller still
-/// learns who holds the lock: a tenth of the time left, at most.
+/// learns who holds the lock. The margin is at most a tenth of the time to the deadline.
 const RESPONSE_TIME: Duration = Duration::from_millis(100);
 /// `wait_timeout` of a request that does not wait.
 pub(super) const NO_WAIT: i64 = -1;
@@ -22,8 +22,8 @@ impl LockWait {
     pub(crate) fn new(began: Instant, timeout: Duration, deadline: Option<Instant>) -> Self {
         let end = began + timeout;
         let until_deadline = |deadline: Instant| {
-            let left = deadline - began;
-            began + left.saturating_sub(RESPONSE_TIME.min(left / 10))
+            let remaining = deadline - began;
+            began + remaining.saturating_sub(RESPONSE_TIME.min(remaining / 10))
         };
         LockWait {
             began,
@@ -33,25 +33,26 @@ impl LockWait {
 
     /// The `wait_timeout` of a request that is sent `now`, in milliseconds. TiKV makes the request
     /// wait for the lock, for a second at most.
-    pub(super) fn on_the_wire(&self, now: Instant) -> i64 {
+    pub(super) fn timeout_ms(&self, now: Instant) -> i64 {
         match (self.end - now).as_millis() {
             0 => NO_WAIT,
-            left => i64::try_from(left).unwrap_or(i64::MAX),
+            remaining => i64::try_from(remaining).unwrap_or(i64::MAX),
         }
     }
 
+    /// The total length of the wait.
     pub(crate) fn length(&self) -> Duration {
         self.end - self.began
     }
 
     /// The rest of the wait.
-    pub(super) fn left(&self, now: Instant) -> Duration {
+    pub(super) fn remaining(&self, now: Instant) -> Duration {
         self.end - now
     }
 
     /// Whether the wait has timed out.
     pub(super) fn is_over(&self, now: Instant) -> bool {
-        self.on_the_wire(now) == NO_WAIT
+        self.timeout_ms(now) == NO_WAIT
     }
 
     /// The time that the call has waited.
@@ -85,7 +86,7 @@ mod tests {
             (Duration::MAX, None, 0, (u64::MAX / 1_000_000) as i64),
         ] {
             let wait = LockWait::new(at(0), timeout, deadline.map(at));
-            let sent = wait.on_the_wire(at(now));
+            let sent = wait.timeout_ms(at(now));
             assert_eq!(sent, expected, "{timeout:?} {deadline:?} at {now}");
             assert_eq!(wait.is_over(at(now)), expected == -1);
         }

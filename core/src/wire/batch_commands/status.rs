@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use crate::base::TransportError;
 
-/// Returns the error for [`Mux::on_broken`](super::mux::Mux::on_broken) after the store at `address`
-/// has ended its stream with a gRPC status.
+/// Returns the error for [`Mux::on_broken`](super::mux::Mux::on_broken) after the store at
+/// `address` has ended its stream with a gRPC status.
 ///
 /// The status usually says nothing about any single request, so the stream counts as broken. The
 /// exception is a refusal after which the store has read none of the requests.

@@ -186,6 +186,7 @@ macro_rules! catalogue {
                     $( Command::$variant(request) => request.context.take(), )*
                     $( Command::$pd_variant(_) => None, )*
                     $( Command::$other_variant(_request) => {
+                        // The leading `None` gives the array a type if the row has no `[context]`.
                         [None, $( _request.$context.take() )?].into_iter().flatten().next()
                     } )*
                 }
@@ -197,6 +198,7 @@ macro_rules! catalogue {
                     $( Command::$variant(_) => true, )*
                     $( Command::$pd_variant(_) => false, )*
                     $( Command::$other_variant(_) => {
+                        // Empty unless the row has a `[context]`.
                         let fields: &[&str] = &[$( stringify!($context) )?];
                         !fields.is_empty()
                     } )*
@@ -245,6 +247,7 @@ macro_rules! catalogue {
             #[inline] // So that only servers compile it.
             pub fn decode_batched(arm: u32, bytes: Bytes) -> Option<Result<Command, prost::DecodeError>> {
                 $(
+                    // Checks the type of the row's batch arm.
                     const _: Option<u32> = $arm;
                     if $arm == Some(arm) {
                         return Some(<$request>::decode(bytes).map(Command::$variant));
@@ -338,11 +341,13 @@ macro_rules! catalogue {
         impl Response {
             /// The error in the header of one of PD's responses.
             pub(crate) fn header_error(&self) -> Option<pdpb::Error> {
+                // This response has an error field instead of a header.
                 if let Response::StoreGlobalConfig(response) = self {
                     return header_error(&response.error);
                 }
                 match self {
                     $( Response::$pd_variant(_response) => {
+                        // The leading `None` gives the array a type if the row has no `[header]`.
                         [None, $( header_error(&_response.$header) )?].into_iter().flatten().next()
                     } )*
                     // The responses of stores have a region error instead.
@@ -437,7 +442,7 @@ catalogue! {
         DeleteGlobalGcBarrier [header]: "/pdpb.PD/DeleteGlobalGCBarrier", pdpb::DeleteGlobalGcBarrierRequest, pdpb::DeleteGlobalGcBarrierResponse;
         GetRegion [header]: "/pdpb.PD/GetRegion", pdpb::GetRegionRequest, pdpb::GetRegionResponse;
         GetPrevRegion [header]: "/pdpb.PD/GetPrevRegion", pdpb::GetRegionRequest, pdpb::GetRegionResponse, untyped;
-        // For a PD without `GetGCState`.
+        // The next three are for a PD without `GetGCState`.
         GetGcSafePoint [header]: "/pdpb.PD/GetGCSafePoint", pdpb::GetGcSafePointRequest, pdpb::GetGcSafePointResponse;
         UpdateGcSafePoint [header]: "/pdpb.PD/UpdateGCSafePoint", pdpb::UpdateGcSafePointRequest, pdpb::UpdateGcSafePointResponse;
         UpdateServiceGcSafePoint [header]: "/pdpb.PD/UpdateServiceGCSafePoint", pdpb::UpdateServiceGcSafePointRequest, pdpb::UpdateServiceGcSafePointResponse;
@@ -451,7 +456,7 @@ catalogue! {
         DeleteMetadata [header]: "/meta_storagepb.MetaStorage/Delete", meta_storagepb::DeleteRequest, meta_storagepb::DeleteResponse;
         ListResourceGroups: "/resource_manager.ResourceManager/ListResourceGroups", resource_manager::ListResourceGroupsRequest, resource_manager::ListResourceGroupsResponse;
         DeleteResourceGroup: "/resource_manager.ResourceManager/DeleteResourceGroup", resource_manager::DeleteResourceGroupRequest, resource_manager::DeleteResourceGroupResponse;
-        // A bidirectional stream, used for one request and one response.
+        // `AcquireTokenBuckets` is a bidirectional stream, used for one request and one response.
         AcquireTokenBuckets: "/resource_manager.ResourceManager/AcquireTokenBuckets", resource_manager::TokenBucketsRequest, resource_manager::TokenBucketsResponse;
         GetResourceGroup: "/resource_manager.ResourceManager/GetResourceGroup", resource_manager::GetResourceGroupRequest, resource_manager::GetResourceGroupResponse;
         // Streamed responses.
@@ -464,6 +469,7 @@ catalogue! {
         // Both go to PD, and have the same message.
         AddResourceGroup: "/resource_manager.ResourceManager/AddResourceGroup", resource_manager::PutResourceGroupRequest, resource_manager::PutResourceGroupResponse;
         ModifyResourceGroup: "/resource_manager.ResourceManager/ModifyResourceGroup", resource_manager::PutResourceGroupRequest, resource_manager::PutResourceGroupResponse;
+        // Unary calls to stores.
         DispatchMppTask: "/tikvpb.Tikv/DispatchMPPTask", mpp::DispatchTaskRequest, mpp::DispatchTaskResponse;
         CancelMppTask: "/tikvpb.Tikv/CancelMPPTask", mpp::CancelTaskRequest, mpp::CancelTaskResponse;
         MppIsAlive: "/tikvpb.Tikv/IsAlive", mpp::IsAliveRequest, mpp::IsAliveResponse;
@@ -476,6 +482,7 @@ catalogue! {
         EstablishMppConnection: "/tikvpb.Tikv/EstablishMPPConnection", mpp::EstablishMppConnectionRequest, mpp::MppDataPacket;
         // Both directions are streams.
         ChangeData: "/cdcpb.ChangeData/EventFeedV2", cdcpb::ChangeDataRequest, cdcpb::ChangeDataEvent;
+        // Unary calls.
         GetStoreSafeTs: "/tikvpb.Tikv/GetStoreSafeTS", kvrpcpb::StoreSafeTsRequest, kvrpcpb::StoreSafeTsResponse;
         HealthCheck: "/grpc.health.v1.Health/Check", HealthCheckRequest, HealthCheckResponse;
         EtcdRange: "/etcdserverpb.KV/Range", EtcdRangeRequest, EtcdRangeResponse;

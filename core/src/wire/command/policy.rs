@@ -76,8 +76,8 @@ impl Command {
             _ => return None,
         };
         // `u64::MAX` stands for the latest version.
-        let known = timestamps.iter().filter(|ts| **ts != u64::MAX);
-        known.max().map(|ts| Timestamp::from_u64(*ts))
+        let real_timestamps = timestamps.iter().filter(|ts| **ts != u64::MAX);
+        real_timestamps.max().map(|ts| Timestamp::from_u64(*ts))
     }
 
     /// Whether this is a scan or a batch get of more than one row.

@@ -9,31 +9,29 @@ impl Response {
     /// TiKV's text for the refusal of the request. Locks, conflicts and other key errors with a
     /// field of their own are not refusals.
     pub(crate) fn refusal_text(&self) -> Option<&str> {
-        // `by_field!(field, function; variants)` applies the function to that field if the response
-        // is one of the variants. Otherwise it is `None`.
+        // Each row is `field, function: variants;`. For a response of one of the variants, the
+        // function finds the text in that field.
         macro_rules! by_field {
-            ($field:ident, $text:expr; $($variant:ident)*) => {
+            ($( $field:ident, $text:ident: $($variant:ident)+; )+) => {
                 match self {
-                    $( Response::$variant(response) => $text(&response.$field), )*
+                    $($( Response::$variant(response) => $text(&response.$field), )+)+
                     _ => None,
                 }
             };
         }
-        by_field!(error, abort_text; Get Scan BatchGet BufferBatchGet Commit Cleanup BatchRollback
-            ScanLock ResolveLock CheckTxnStatus TxnHeartBeat CheckSecondaryLocks)
-        .or(
-            by_field!(errors, first_abort_text; Prewrite PessimisticLock PessimisticRollback Flush
-            SplitRegion),
-        )
-        .or(by_field!(pairs, first_row_text; RawBatchGet))
-        .or(by_field!(kvs, first_row_text; RawScan RawBatchScan))
-        .or(
-            by_field!(error, non_empty_text; RawGet RawGetKeyTtl RawChecksum RawCompareAndSwap
-            RawPut RawBatchPut RawDelete RawBatchDelete RawDeleteRange RawCoprocessor DeleteRange
-            UnsafeDestroyRange MvccGetByKey MvccGetByStartTs FlashbackToVersion
-            PrepareFlashbackToVersion),
-        )
-        .or(by_field!(other_error, non_empty_text; Coprocessor CoprocessorStream BatchCoprocessor))
+        by_field! {
+            error, abort_text: Get Scan BatchGet BufferBatchGet Commit Cleanup BatchRollback
+                ScanLock ResolveLock CheckTxnStatus TxnHeartBeat CheckSecondaryLocks;
+            errors, first_abort_text: Prewrite PessimisticLock PessimisticRollback Flush
+                SplitRegion;
+            pairs, first_row_text: RawBatchGet;
+            kvs, first_row_text: RawScan RawBatchScan;
+            error, non_empty_text: RawGet RawGetKeyTtl RawChecksum RawCompareAndSwap RawPut
+                RawBatchPut RawDelete RawBatchDelete RawDeleteRange RawCoprocessor DeleteRange
+                UnsafeDestroyRange MvccGetByKey MvccGetByStartTs FlashbackToVersion
+                PrepareFlashbackToVersion;
+            other_error, non_empty_text: Coprocessor CoprocessorStream BatchCoprocessor;
+        }
     }
 }
 

@@ -8,10 +8,12 @@ use bytes::{Buf, Bytes};
 use prost::encoding::decode_varint;
 use tikv_proto::kvrpcpb::KvPair;
 
-/// The tag of a length-delimited field 2: the rows of these responses, and the key of a row.
-const ROW: u8 = 2 << 3 | 2;
-const KEY: u8 = ROW;
-const VALUE: u8 = 3 << 3 | 2;
+/// The tag of the rows in these responses: field 2, length-delimited.
+const ROW: u8 = (2 << 3) | 2;
+/// The tag of the key in a row: field 2, length-delimited.
+const KEY: u8 = (2 << 3) | 2;
+/// The tag of the value in a row: field 3, length-delimited.
+const VALUE: u8 = (3 << 3) | 2;
 
 /// The most rows for which memory is reserved before they are decoded.
 const RESERVED_ROWS_MAX: usize = 4096;
@@ -22,7 +24,7 @@ pub(super) fn take_plain_rows(bytes: &mut Bytes) -> Vec<KvPair> {
     *bytes = with_own_refcount(std::mem::take(bytes));
     let mut rows = Vec::new();
     let mut at = 0;
-    while let Some((key, value)) = plain_row(bytes, at) {
+    while let Some(PlainRow { key, value }) = plain_row(bytes, at) {
         at = value.end;
         if rows.is_empty() {
             rows.reserve(expected_rows(bytes, at));
@@ -53,15 +55,16 @@ struct RowPosition {
 }
 
 impl EncodedRows {
-    /// `None` if the message has anything but plain rows.
+    /// `None` if the message has anything but plain rows, or is 4 GiB or larger.
     pub(super) fn parse(message: &Bytes) -> Option<Self> {
+        // Positions are stored as `u32`.
         u32::try_from(message.len()).ok()?;
         let narrow = |range: Range<usize>| range.start as u32..range.end as u32;
         let bytes = &message[..];
         let mut rows = Vec::new();
         let mut at = 0;
         while at < bytes.len() {
-            let (key, value) = plain_row(bytes, at)?;
+            let PlainRow { key, value } = plain_row(bytes, at)?;
             at = value.end;
             if rows.is_empty() {
                 rows.reserve(expected_rows(bytes, at));
@@ -151,22 +154,27 @@ fn expected_rows(bytes: &[u8], first_row_len: usize) -> usize {
     (bytes.len() / first_row_len).min(RESERVED_ROWS_MAX)
 }
 
-/// The positions of the key and the value of the row at `at`, if it is plain: it has only a key and
-/// an optional value. The row ends with its value.
+/// The positions in a row that has only a key and an optional value. The row ends with its value.
+struct PlainRow {
+    key: Range<usize>,
+    value: Range<usize>,
+}
+
+/// Parses the row at `at`, if it is plain.
 #[inline(always)]
-fn plain_row(bytes: &[u8], at: usize) -> Option<(Range<usize>, Range<usize>)> {
+fn plain_row(bytes: &[u8], at: usize) -> Option<PlainRow> {
     let row = field(bytes, at, ROW)?;
     let key = field(&bytes[..row.end], row.start, KEY)?;
     let value = field(&bytes[..row.end], key.end, VALUE).unwrap_or(key.end..key.end);
-    (value.end == row.end).then_some((key, value))
+    (value.end == row.end).then_some(PlainRow { key, value })
 }
 
 /// The position of the content of the field at `at`, if it has this tag and is complete.
 #[inline(always)]
 fn field(bytes: &[u8], at: usize, tag: u8) -> Option<Range<usize>> {
     let (len, rest) = match bytes.get(at..)? {
-        [found, len @ 0..0x80, rest @ ..] if *found == tag => (usize::from(*len), rest),
-        [found, rest @ ..] if *found == tag => long_length(rest)?,
+        [first_byte, len @ 0..0x80, rest @ ..] if *first_byte == tag => (usize::from(*len), rest),
+        [first_byte, rest @ ..] if *first_byte == tag => long_length(rest)?,
         _ => return None,
     };
     let start = bytes.len() - rest.len();

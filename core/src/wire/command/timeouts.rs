@@ -10,29 +10,31 @@ impl Response {
     /// Whether the store gave up before it executed the request.
     #[inline(always)]
     pub(crate) fn is_snapshot_timeout(&self) -> bool {
-        // `by_field!(field, predicate; variants)` applies the predicate to that field if the
-        // response is one of the variants. Otherwise it is `false`.
+        // Each row is `field, predicate: variants;`. For a response of one of the variants, the
+        // predicate looks for the timeout in that field.
         macro_rules! by_field {
-            ($field:ident, $is_timeout:expr; $($variant:ident)*) => {
+            ($( $field:ident, $has_timeout:ident: $($variant:ident)+; )+) => {
                 match self {
-                    $( Response::$variant(response) => $is_timeout(&response.$field), )*
+                    $($( Response::$variant(response) => $has_timeout(&response.$field), )+)+
                     _ => false,
                 }
             };
         }
-        let one = |error: &Option<Box<KeyError>>| error.as_deref().is_some_and(is_timeout);
-        let first = |errors: &[KeyError]| errors.first().is_some_and(is_timeout);
-        let first_row = |rows: &[KvPair]| rows.first().is_some_and(|row| one(&row.error));
-        let text = |error: &str| ServerText::SnapshotTimeout.is_in(error);
-        by_field!(error, one; Get Scan BatchGet BufferBatchGet Commit Cleanup BatchRollback ScanLock
-            ResolveLock CheckTxnStatus TxnHeartBeat CheckSecondaryLocks)
-            || by_field!(errors, first; Prewrite PessimisticLock PessimisticRollback Flush)
-            || by_field!(pairs, first_row; RawBatchGet)
-            || by_field!(kvs, first_row; RawScan RawBatchScan)
-            || by_field!(error, text; RawGet RawGetKeyTtl RawChecksum RawCompareAndSwap RawPut RawBatchPut
+        let in_error = |error: &Option<Box<KeyError>>| error.as_deref().is_some_and(is_timeout);
+        let in_first_error = |errors: &[KeyError]| errors.first().is_some_and(is_timeout);
+        let in_first_row = |rows: &[KvPair]| rows.first().is_some_and(|row| in_error(&row.error));
+        let in_text = |error: &str| ServerText::SnapshotTimeout.is_in(error);
+        by_field! {
+            error, in_error: Get Scan BatchGet BufferBatchGet Commit Cleanup BatchRollback ScanLock
+                ResolveLock CheckTxnStatus TxnHeartBeat CheckSecondaryLocks;
+            errors, in_first_error: Prewrite PessimisticLock PessimisticRollback Flush;
+            pairs, in_first_row: RawBatchGet;
+            kvs, in_first_row: RawScan RawBatchScan;
+            error, in_text: RawGet RawGetKeyTtl RawChecksum RawCompareAndSwap RawPut RawBatchPut
                 RawDelete RawBatchDelete MvccGetByKey MvccGetByStartTs FlashbackToVersion
-                PrepareFlashbackToVersion)
-            || by_field!(other_error, text; Coprocessor CoprocessorStream)
+                PrepareFlashbackToVersion;
+            other_error, in_text: Coprocessor CoprocessorStream;
+        }
     }
 }
 

@@ -54,6 +54,7 @@ pub struct TsoBatcher<T> {
     /// The buffer of a completed batch, for reuse.
     spare: VecDeque<TsoWaiter<T>>,
     next_ticket: u64,
+    /// The largest timestamp granted so far, on any stream.
     largest: Timestamp,
     is_closed: bool,
 }
@@ -275,8 +276,8 @@ impl<T> TsoBatcher<T> {
             return None;
         }
         let waiters = self.take_waiters(now, done);
-        let count = u32::try_from(waiters.len() * self.spacing as usize);
-        let Ok(count @ 1..) = count else {
+        // The batch is empty if all queued requests have expired.
+        let Ok(count @ 1..) = u32::try_from(waiters.len() * self.spacing as usize) else {
             self.spare = waiters;
             return None;
         };
@@ -307,12 +308,19 @@ impl<T> TsoBatcher<T> {
             Some(batch) => batch.check(&grant),
             None => Err(TsoError::Unasked { count: grant.count }),
         };
-        let first = checked.inspect_err(|error| self.on_invalid_response(*error, done))?;
+        let first = match checked {
+            Ok(first) => first,
+            Err(error) => {
+                self.on_invalid_response(error, done);
+                return Err(error);
+            }
+        };
         let Some(batch) = self.outstanding.pop_front() else {
             return Ok(());
         };
         let mut waiters = batch.waiters;
         done.reserve(waiters.len());
+        // Each request has `spacing` consecutive timestamps, and gets the last of them.
         let spacing = u64::from(batch.count) / waiters.len() as u64;
         let step = spacing << grant.suffix_bits;
         let mut timestamp = first.as_u64() + ((spacing - 1) << grant.suffix_bits);
@@ -422,6 +430,7 @@ impl<T> TsoBatcher<T> {
         waiters
     }
 
+    /// Treats the stream as broken: fails every request in flight, and resets the pace.
     fn on_invalid_response(&mut self, error: TsoError, done: &mut Vec<TsoDone<T>>) {
         let failure = TransportError::Decode {
             address: self.address.clone(),
@@ -481,13 +490,14 @@ fn first_timestamp(grant: &TsoGrant) -> Option<Timestamp> {
     if physical >> (u64::BITS - 1 - LOGICAL_BITS) != 0 || last >> LOGICAL_BITS != 0 {
         return None;
     }
-    let before = u64::from(grant.count.checked_sub(1)?);
-    // The counter has 18 bits, so more than that many suffix bits leave room for one timestamp.
-    let before = match grant.suffix_bits {
-        bits if bits < LOGICAL_BITS => before << bits,
-        _ => return None,
-    };
-    Some(Timestamp::new(physical, last.checked_sub(before)?))
+    // A suffix of 18 bits or more would fill the whole logical part, and leave no bit to count in.
+    if grant.suffix_bits >= LOGICAL_BITS {
+        return None;
+    }
+    let earlier_count = u64::from(grant.count.checked_sub(1)?);
+    let distance_to_first = earlier_count << grant.suffix_bits;
+    let first = last.checked_sub(distance_to_first)?;
+    Some(Timestamp::new(physical, first))
 }
 
 /// The index of a request in a queue that is sorted by ticket.

@@ -12,7 +12,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use super::call::{LockProgress, Wanted};
-use super::plan::{LockOptions, Plan, plan};
+use super::plan::{LockOptions, Plan, classify_keys};
 use super::statement::{Held, Statement};
 use crate::base::invariants::CheckInterval;
 use crate::base::{Error, Key, Result, Timestamp, sorted_keys};
@@ -122,8 +122,8 @@ impl LockTable {
     }
 
     /// Finds the keys of a call that need a request. A call that needs none is complete. Fails as
-    /// [`plan`], or if a locked key has a value although it is presumed absent. The latter failure
-    /// also calls [`clear_presumption`] for `keys`.
+    /// [`classify_keys`], or if a locked key has a value although it is presumed absent. The latter
+    /// failure also calls [`clear_presumption`] for `keys`.
     pub(super) fn plan(
         &mut self,
         buffer: &mut MemBuffer,
@@ -131,11 +131,12 @@ impl LockTable {
         options: &LockOptions,
         has_permit: bool,
     ) -> Result<Plan> {
-        let held = |key: &Key| self.of_attempt(key, has_permit);
-        let flags = |key: &Key| held(key).map(Held::flags).or_else(|| buffer.flags(key));
-        let mut plan = plan(keys, |key| flags(key).unwrap_or_default(), options)?;
-        let is_refuted = |key: &&Key| plan.known[*key].exists && buffer.presumes_not_exists(key);
-        if let Some(key) = plan.known.keys().rfind(is_refuted).cloned() {
+        let lock_of = |key: &Key| self.of_attempt(key, has_permit);
+        let flags = |key: &Key| lock_of(key).map(Held::flags).or_else(|| buffer.flags(key));
+        let mut plan = classify_keys(keys, |key| flags(key).unwrap_or_default(), options)?;
+        let is_refuted =
+            |key: &&Key| plan.already_locked[*key].exists && buffer.presumes_not_exists(key);
+        if let Some(key) = plan.already_locked.keys().rfind(is_refuted).cloned() {
             clear_presumption(buffer, keys);
             return Err(Error::KeyExists { key });
         }
@@ -146,12 +147,12 @@ impl LockTable {
             }
             _ => None,
         };
-        for (key, known) in &mut plan.known {
-            let key_conflict = held(key).and_then(|held| held.found.conflict());
-            known.conflict_ts = key_conflict.max(statement_conflict);
+        for (key, result) in &mut plan.already_locked {
+            let key_conflict = lock_of(key).and_then(|held| held.locked.conflict());
+            result.conflict_ts = key_conflict.max(statement_conflict);
         }
         if plan.to_lock.is_empty() && options.is_permanent {
-            self.keep(plan.known.keys());
+            self.keep(plan.already_locked.keys());
         }
         Ok(plan)
     }
@@ -177,9 +178,10 @@ impl LockTable {
         }
 
         self.has_requested = true;
+        let primary = self.primary.get_or_insert_with(|| keys[0].clone());
         Ok(Wanted {
-            primary: self.primary.get_or_insert_with(|| keys[0].clone()).clone(),
-            known: plan.known.keys().cloned().collect(),
+            primary: primary.clone(),
+            already_locked: plan.already_locked.keys().cloned().collect(),
             // Not for shared locks: after a wait, TiKV would lock the key exclusively.
             is_forced: keys.len() == 1 && options.for_update_ts.is_none() && !options.shared,
             keys,
@@ -203,7 +205,7 @@ impl LockTable {
         is_forced: bool,
     ) -> bool {
         self.raise(locked_at);
-        if matches!(&self.statement, Some(it) if it.is_cancelling()) {
+        if matches!(&self.statement, Some(statement) if statement.is_cancelling()) {
             self.on_late_rollback(self.for_update_ts);
         }
         let needs_commit_check =
@@ -224,77 +226,78 @@ impl LockTable {
     }
 
     /// Records a call whose requests have all succeeded.
-    pub(super) fn on_locked(&mut self, buffer: &mut MemBuffer, call: &Wanted, end: &LockProgress) {
-        let options = &call.options;
-        let found = call.keys.iter().zip(end.found.iter().flatten());
-        let locked = found.clone().filter(|(_, it)| options.locks(it.exists));
-        if call.is_first && locked.clone().next().is_none() {
+    pub(super) fn on_locked(
+        &mut self,
+        buffer: &mut MemBuffer,
+        wanted: &Wanted,
+        progress: &LockProgress,
+    ) {
+        let options = &wanted.options;
+        let values = progress.locked_values.iter().flatten();
+        let results = wanted.keys.iter().zip(values);
+        let locked = results.filter(|(_, value)| options.locks(value.exists));
+        let has_locked_any = locked.clone().next().is_some();
+        if wanted.is_first && !has_locked_any {
             self.unset_primary();
         }
 
         if let Some(statement) = &mut self.statement {
             if options.only_if_exists {
-                for key in &call.keys {
+                for key in &wanted.keys {
                     statement.note_rewritten(key);
                 }
             }
             if options.read_ts.is_some() && !options.is_permanent {
-                for (key, found) in locked {
-                    let held = Held::new(found.clone(), call.primary.clone(), end.sent_at);
+                for (key, value) in locked {
+                    let held = Held::new(value.clone(), wanted.primary.clone(), progress.sent_at);
                     statement.add(key.clone(), held);
                 }
                 return;
             }
-
-            // The caller may have been cancelled, and request the same keys again. Or it does not
-            // know of conflicts, and a statement requests them later.
-            let conflicts = found.map(|(_, it)| it.conflict_ts);
-            let mut newest = conflicts.fold(end.newest, Timestamp::max);
-            // A call that began before the statement has not reported commits up to its timestamp,
-            // which another such call may have raised above the statement's reads.
-            if options.read_ts.is_none() && statement.read_ts < end.sent_ts {
-                newest = newest.max(end.sent_ts);
-            }
-            statement.conflict_ts = statement.conflict_ts.max(newest);
+            record_conflicts(statement, options, progress);
         }
 
-        for (key, found) in locked.clone() {
-            set_locked(buffer, key, found.exists, options.shared);
+        for (key, value) in locked.clone() {
+            set_locked(buffer, key, value.exists, options.shared);
         }
-        self.keep(locked.map(|(key, _)| key).chain(&call.known));
+        self.keep(locked.map(|(key, _)| key).chain(&wanted.already_locked));
     }
 
     /// Records a call that has failed after requests for the keys in `sent`.
     pub(super) fn on_failed(
         &mut self,
         buffer: &mut MemBuffer,
-        call: &Wanted,
+        wanted: &Wanted,
         sent: Vec<Key>,
         may_be_applied: bool,
     ) -> Release {
-        self.has_lost_forced_request |= may_be_applied && call.is_forced;
-        if call.is_first {
+        self.has_lost_forced_request |= may_be_applied && wanted.is_forced;
+        if wanted.is_first {
             self.unset_primary();
         }
-        clear_presumption(buffer, &call.keys);
+        clear_presumption(buffer, &wanted.keys);
 
         // A request may have rewritten a lock of the previous attempt, so that is removed too.
-        let mut keys = call.keys.clone();
-        match &mut self.statement {
-            Some(statement) => keys.retain(|key| statement.remove_previous(key)),
-            None => keys.clear(),
+        let mut keys = Vec::new();
+        if let Some(statement) = &mut self.statement {
+            for key in &wanted.keys {
+                let was_locked = statement.remove_previous(key);
+                if was_locked {
+                    keys.push(key.clone());
+                }
+            }
         }
         // If TiKV has refused the only key, it is not locked.
-        if call.keys.len() > 1 || may_be_applied {
+        if wanted.keys.len() > 1 || may_be_applied {
             keys = sorted_keys([keys, sent].concat());
             // These locks name a primary that is abandoned now.
-            if call.is_first && !keys.is_empty() {
+            if wanted.is_first && !keys.is_empty() {
                 self.on_late_rollback(self.for_update_ts);
             }
         }
 
         // A forced lock has the timestamp of the commit that it has met, which may be unknown.
-        let up_to = (!call.is_forced).then_some(self.for_update_ts);
+        let up_to = (!wanted.is_forced).then_some(self.for_update_ts);
         Release { keys, up_to }
     }
 
@@ -365,6 +368,21 @@ impl LockTable {
         self.heartbeats
             .take_if(|it| Some(&it.key) == primary.as_ref());
     }
+}
+
+/// Records in the statement the newest commit that a call with permanent locks has met. The caller
+/// may have been cancelled, and request the same keys again. Or it does not know of conflicts, and
+/// a statement requests the keys later.
+fn record_conflicts(statement: &mut Statement, options: &LockOptions, progress: &LockProgress) {
+    let values = progress.locked_values.iter().flatten();
+    let conflicts = values.map(|value| value.conflict_ts);
+    let mut newest = conflicts.fold(progress.newest_commit_ts, Timestamp::max);
+    // A call that began before the statement has not reported commits up to its timestamp, which
+    // another such call may have raised above the statement's reads.
+    if options.read_ts.is_none() && statement.read_ts < progress.sent_ts {
+        newest = newest.max(progress.sent_ts);
+    }
+    statement.conflict_ts = statement.conflict_ts.max(newest);
 }
 
 fn set_locked(buffer: &mut MemBuffer, key: &Key, exists: bool, shared: bool) {

@@ -43,8 +43,8 @@ impl LockTable {
         Ok(())
     }
 
-    /// Notes that the statement was dropped. Returns whether [`Ending::Cancel`] has to follow: the
-    /// call that ends the transaction removes its locks.
+    /// Notes that the statement was dropped. Returns whether [`Ending::Cancel`] has to follow. It
+    /// does not if the transaction has ended, since the call that ends it removes the locks.
     pub(crate) fn drop_statement(&mut self) -> bool {
         if self.has_ended {
             return false;
@@ -75,8 +75,10 @@ impl LockTable {
 
     /// Ends the running attempt.
     pub(crate) fn end_attempt(&mut self, buffer: &mut MemBuffer, ending: Ending) -> Release {
-        let settled = self.statement.as_mut().map(|it| it.end(ending));
-        let Settled { kept, released } = settled.unwrap_or_default();
+        let Settled { kept, released } = match &mut self.statement {
+            Some(statement) => statement.end(ending),
+            None => Settled::default(),
+        };
         // The next attempt may begin with another key. Until it does, the old primary is kept
         // alive: the locks that can be taken over name it.
         let was_locked = |key: &Key| self.statement.as_ref().is_some_and(|it| it.was_locked(key));
@@ -98,8 +100,9 @@ impl LockTable {
         }
     }
 
-    /// The options of a call for these keys during a statement: it finds the commits that the
-    /// statement has not read. Fails if the call is about older reads than those of its attempt.
+    /// Adapts the options of a call to the running statement, so that the call reports the commits
+    /// that the statement has not read. Fails if the statement was retried, and the call's
+    /// `for_update_ts` is below the read timestamp of the current attempt.
     pub(crate) fn for_statement(&self, plan: &Plan, options: LockOptions) -> Result<LockOptions> {
         let Some(statement) = &self.statement else {
             return Ok(options);
@@ -114,14 +117,14 @@ impl LockTable {
         Ok(LockOptions {
             for_update_ts: None,
             read_ts: Some(read_ts),
-            // TiKV would wait for the exclusive lock of the attempt before.
+            // TiKV would wait for the exclusive lock of the previous attempt.
             shared: options.shared && !plan.to_lock.iter().any(|key| statement.was_locked(key)),
             ..options
         })
     }
 
-    /// Completes a call for one more key with the lock of the attempt before. `None`: it needs a
-    /// request.
+    /// Completes a call for one new key by taking over the previous attempt's lock of that key.
+    /// Returns `None` if the call needs a request.
     pub(crate) fn take_over(
         &mut self,
         buffer: &MemBuffer,
@@ -136,8 +139,9 @@ impl LockTable {
         };
         // The first key that an attempt locks becomes the primary.
         let primary = self.primary.as_ref().unwrap_or(key);
-        let alive = self.heartbeats.as_ref()?;
-        if alive.key != *primary || alive.heartbeats.are_lost() || buffer.presumes_not_exists(key) {
+        let extended = self.heartbeats.as_ref()?;
+        let is_primary_alive = extended.key == *primary && !extended.heartbeats.are_lost();
+        if !is_primary_alive || buffer.presumes_not_exists(key) {
             return None;
         }
 
@@ -145,7 +149,7 @@ impl LockTable {
         let locked = statement.take_over(key, primary, options, is_expired)?;
         self.primary.get_or_insert_with(|| key.clone());
         if options.is_permanent {
-            self.keep(plan.known.keys().chain([key]));
+            self.keep(plan.already_locked.keys().chain([key]));
         }
         Some((key.clone(), locked))
     }

@@ -76,7 +76,7 @@ impl Locks {
             conflict_ts: Timestamp::ZERO,
         };
         let mut ended = LockProgress {
-            found: vec![Some(found); keys.len()],
+            locked_values: vec![Some(found); keys.len()],
             ..LockProgress::default()
         };
         ended.on_send(Instant::ZERO);

@@ -7,8 +7,8 @@ use crate::base::Instant;
 
 #[derive(Debug)]
 pub(super) struct MuxConnection {
-    /// The generation: it counts the attempts to open the connection.
-    pub(super) life: u32,
+    /// Advances with each attempt to open the connection, and when the driver closes it.
+    pub(super) generation: u32,
     pub(super) state: ConnectionState,
     /// Consecutive generations that received no frame.
     pub(super) failures: u32,
@@ -18,10 +18,13 @@ pub(super) struct MuxConnection {
     pub(super) highest_response_id: u64,
     /// The time since which a response has been outstanding and no frame has arrived.
     pub(super) silent_since: Option<Instant>,
+    /// The requests in flight that have a waiter, in the order sent.
     pub(super) sent: SlotList,
-    /// The numbers of sent and of cancelled requests that do not count towards the limit.
+    /// The number of requests in `sent` that do not count towards the limit.
     pub(super) unlimited: usize,
+    /// The number of requests in `abandoned` that do not count towards the limit.
     pub(super) unlimited_abandoned: usize,
+    /// The requests in flight that were cancelled, in the order of their cancellation.
     pub(super) abandoned: SlotList,
 }
 
@@ -46,7 +49,7 @@ pub(super) enum WriterState {
 impl MuxConnection {
     pub(super) fn new() -> Self {
         MuxConnection {
-            life: 0,
+            generation: 0,
             state: ConnectionState::Down {
                 retry_at: Instant::ZERO,
             },
@@ -63,12 +66,12 @@ impl MuxConnection {
 
     /// Starts a new generation, and returns its number.
     pub(super) fn begin_generation(&mut self) -> u32 {
-        self.life = self.life.wrapping_add(1);
+        self.generation = self.generation.wrapping_add(1);
         self.state = ConnectionState::Connecting;
         self.has_received = false;
         self.highest_response_id = 0;
         self.silent_since = None;
-        self.life
+        self.generation
     }
 
     /// Records a received frame. Call it after the requests of its responses have been retired.
@@ -107,9 +110,10 @@ impl MuxConnection {
     /// responses may take long, and would block all others.
     pub(super) fn free_slots(&self, in_flight_max: usize) -> usize {
         let in_flight_max = in_flight_max.max(1);
-        let abandoned = self.abandoned.len() - self.unlimited_abandoned;
-        let abandoned = abandoned.min(in_flight_max - 1);
-        in_flight_max.saturating_sub(self.sent.len() - self.unlimited + abandoned)
+        let limited_sent = self.sent.len() - self.unlimited;
+        let limited_abandoned = self.abandoned.len() - self.unlimited_abandoned;
+        let used_slots = limited_sent + limited_abandoned.min(in_flight_max - 1);
+        in_flight_max.saturating_sub(used_slots)
     }
 }
 

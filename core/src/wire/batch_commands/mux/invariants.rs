@@ -14,7 +14,7 @@ impl<T> Mux<T> {
 
     /// Each request is in exactly one list, which matches its state, and all counts are exact.
     pub(super) fn check_invariants(&self) {
-        debug_assert!((1..=self.connections.len()).contains(&self.used));
+        debug_assert!((1..=self.connections.len()).contains(&self.used_connections));
         let queued = self.check_queue();
         let mut in_flight = 0;
         for (index, connection) in self.connections.iter().enumerate() {

@@ -38,20 +38,22 @@ pub(super) struct DelayRisk {
 
 impl<T> Mux<T> {
     pub(super) fn in_use(&self) -> &[MuxConnection] {
-        &self.connections[..self.used]
+        &self.connections[..self.used_connections]
     }
 
     pub(super) fn needs_another_connection(&self, now: Instant) -> bool {
-        if self.used == self.connections.len() {
+        if self.used_connections == self.connections.len() {
             return false;
         }
         let has_queued = self.queue.len > 0;
-        let share = if self.has_large_messages {
+        let requests_per_connection = if self.has_large_messages {
             1
         } else {
             self.config.in_flight_max.clamp(1, REQUESTS_PER_CONNECTION)
         };
-        let is_loaded = has_queued && self.queue.len + self.by_id.len() > self.used * share;
+        let request_count = self.queue.len + self.by_id.len();
+        let capacity = self.used_connections * requests_per_connection;
+        let is_loaded = has_queued && request_count > capacity;
         let is_stalled = |connection: &MuxConnection| {
             connection.is_silent_for(STALL, now) && (has_queued || !connection.abandoned.is_empty())
         };

@@ -83,10 +83,10 @@ pub struct Mux<T> {
     queue: SendQueue,
     connections: Vec<MuxConnection>,
     /// The number of connections in use. Connections with a higher index stay closed.
-    used: usize,
+    used_connections: usize,
     /// Whether a request or a response was large, since all connections were last closed.
     has_large_messages: bool,
-    /// All requests in flight, including cancelled ones.
+    /// The slot of each request in flight, including cancelled ones, by request id.
     by_id: HashMap<u64, u32, FixedState>,
     /// Starts at 1, since 0 is the id of probes.
     next_id: u64,
@@ -106,7 +106,7 @@ pub struct Mux<T> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Link {
     connection: usize,
-    life: u32,
+    generation: u32,
 }
 
 impl Link {
@@ -128,7 +128,7 @@ impl<T> Mux<T> {
             requests: Slab::new(),
             queue: SendQueue::new(),
             connections,
-            used: 1,
+            used_connections: 1,
             has_large_messages: false,
             by_id: HashMap::with_hasher(FixedState::default()),
             next_id: 1,
@@ -157,14 +157,15 @@ impl<T> Mux<T> {
 
         self.last_used = now;
         self.has_large_messages |= entry.part.len() >= LARGE_BYTES;
-        let level = level(entry.priority);
+        let queue_level = level(entry.priority);
         let handle = self.requests.insert(MuxRequest::Queued {
             completion: entry.completion,
             part: entry.part,
-            level,
+            level: queue_level,
             deadline: entry.deadline,
         });
-        self.queue.push(&mut self.requests, handle.index, level);
+        self.queue
+            .push(&mut self.requests, handle.index, queue_level);
         Ok(Ticket(handle))
     }
 
@@ -188,20 +189,20 @@ impl<T> Mux<T> {
             MuxRequest::Sent {
                 completion,
                 id,
-                connection,
+                connection: connection_index,
                 is_limited,
-                at: sent_at,
+                sent_at,
                 ..
             } => {
                 let abandoned = MuxRequest::Abandoned {
                     sent_at,
                     id,
-                    connection,
+                    connection: connection_index,
                     is_limited,
-                    at: now,
+                    cancelled_at: now,
                 };
                 self.requests.replace(index, abandoned);
-                let connection = &mut self.connections[connection];
+                let connection = &mut self.connections[connection_index];
                 self.requests.unlink(&mut connection.sent, index);
                 connection.unlimited -= usize::from(!is_limited);
                 connection.unlimited_abandoned += usize::from(!is_limited);
@@ -211,6 +212,7 @@ impl<T> Mux<T> {
                     sent: true,
                 })
             }
+            // Cancelled before: put it back unchanged.
             abandoned @ MuxRequest::Abandoned { .. } => {
                 self.requests.replace(index, abandoned);
                 None
@@ -231,13 +233,16 @@ impl<T> Mux<T> {
         // By the contract, this call follows each change.
         self.after_change();
         if self.needs_another_connection(now) {
-            self.used += 1;
+            self.used_connections += 1;
         } else if self.queue.len == 0 {
             return None;
         }
         let connection = self.in_use().iter().position(|c| c.may_connect(now))?;
-        let life = self.connections[connection].begin_generation();
-        Some(Link { connection, life })
+        let generation = self.connections[connection].begin_generation();
+        Some(Link {
+            connection,
+            generation,
+        })
     }
 
     /// Records that the transport has opened the connection. Do not wait for headers: a server may
@@ -254,9 +259,9 @@ impl<T> Mux<T> {
         true
     }
 
-    /// An attempt to connect failed. If no other connection is open, all queued requests fail, too:
-    /// other attempts to connect to the same address would fail in the same way, one after the
-    /// other.
+    /// Records a failed attempt to connect. If no other connection is open, all queued requests
+    /// fail, too: other attempts to connect to the same address would fail in the same way, one
+    /// after the other.
     pub fn on_connect_failed(
         &mut self,
         now: Instant,
@@ -300,7 +305,8 @@ impl<T> Mux<T> {
             connection.state = ConnectionState::Down { retry_at: now };
         } else {
             connection.fail(now);
-            self.used = self.connections.len().min(self.used + 1);
+            // This connection has a backoff now, so the retries of its requests need another one.
+            self.used_connections = self.connections.len().min(self.used_connections + 1);
         }
         self.last_failure = error.to_string().into();
         self.fail_sent(link.connection, &as_sent(error), done);
@@ -310,21 +316,21 @@ impl<T> Mux<T> {
     /// successive connections, but no more than the queued requests need. A connection that is
     /// silent, or busy with large messages, comes last.
     pub fn poll_wake(&mut self) -> Option<Link> {
-        let highest = self.queue.highest()?;
+        let has_high_priority = self.queue.highest()? >= level(PRIORITY_HIGH);
         let is_woken =
             |c: &&MuxConnection| matches!(c.state, ConnectionState::Up(WriterState::Woken));
-        let woken = self.connections.iter().filter(is_woken).count();
-        if self.queue.len <= woken.saturating_mul(self.config.frame_entries_max) {
+        let woken_count = self.connections.iter().filter(is_woken).count();
+        if self.queue.len <= woken_count.saturating_mul(self.config.frame_entries_max) {
             return None;
         }
 
-        let count = self.used;
+        let used = self.used_connections;
         let in_flight_max = self.config.in_flight_max;
-        let in_turn = (1..=count).map(|step| (self.last_woken + step) % count);
-        let ready = in_turn.filter(|index| {
+        let round_robin = (1..=used).map(|step| (self.last_woken + step) % used);
+        let ready = round_robin.filter(|index| {
             let connection = &self.connections[*index];
-            matches!(connection.state, ConnectionState::Up(WriterState::Parked))
-                && (highest >= level(PRIORITY_HIGH) || connection.free_slots(in_flight_max) > 0)
+            let is_parked = matches!(connection.state, ConnectionState::Up(WriterState::Parked));
+            is_parked && (has_high_priority || connection.free_slots(in_flight_max) > 0)
         });
         self.last_woken = ready.min_by_key(|index| self.delay_risk(&self.connections[*index]))?;
 
@@ -332,7 +338,7 @@ impl<T> Mux<T> {
         connection.state = ConnectionState::Up(WriterState::Woken);
         Some(Link {
             connection: self.last_woken,
-            life: connection.life,
+            generation: connection.generation,
         })
     }
 
@@ -348,16 +354,14 @@ impl<T> Mux<T> {
         link: Link,
         done: &mut Vec<Done<T>>,
     ) -> Option<RequestFrame> {
-        // A policy that waits for more requests (client-go: `turboBatchTrigger`) would return
-        // `None` here, and `next_deadline` and `poll_wake` would say when the wait is over.
         let in_flight_max = self.config.in_flight_max;
         let connection = self.live_connection(link)?;
         if !matches!(connection.state, ConnectionState::Up(_)) {
             return None;
         }
 
-        let available = connection.free_slots(in_flight_max);
-        let parts = self.take_parts(now, link.connection, available, done);
+        let free_slots = connection.free_slots(in_flight_max);
+        let parts = self.take_parts(now, link.connection, free_slots, done);
         let connection = &mut self.connections[link.connection];
         if parts.is_empty() {
             connection.state = ConnectionState::Up(WriterState::Parked);
@@ -397,8 +401,8 @@ impl<T> Mux<T> {
                 self.stats.outdated += 1;
                 continue;
             };
-            let highest = &mut self.connections[link.connection].highest_response_id;
-            *highest = item.id.max(*highest);
+            let connection = &mut self.connections[link.connection];
+            connection.highest_response_id = connection.highest_response_id.max(item.id);
             let Retired::Awaited {
                 completion,
                 sent_at,
@@ -426,7 +430,7 @@ impl<T> Mux<T> {
     /// frame; `None` if it has none. It walks the requests, so call it at intervals of seconds.
     pub fn silence(&self, link: Link) -> Option<Silence> {
         let connection = self.connections.get(link.connection)?;
-        if connection.life != link.life {
+        if connection.generation != link.generation {
             return None;
         }
         let since = connection.silent_since?;
@@ -445,9 +449,9 @@ impl<T> Mux<T> {
 
     /// The time at which to call [`Mux::tick`], unless something else happens first.
     pub fn next_deadline(&self) -> Option<Instant> {
-        let waiting = self.queue.len > 0;
+        let has_queued = self.queue.len > 0;
         let deadlines = self.in_use().iter().filter_map(|c| match c.state {
-            ConnectionState::Down { retry_at } if waiting => Some(retry_at),
+            ConnectionState::Down { retry_at } if has_queued => Some(retry_at),
             _ => self.abandoned_until(c),
         });
         deadlines.min()
@@ -487,7 +491,7 @@ impl<T> Mux<T> {
     /// open again with the next request. Tickets stay unique, so a late [`cancel`](Self::cancel)
     /// has no effect.
     pub fn on_idle_closed(&mut self) {
-        self.used = 1;
+        self.used_connections = 1;
         self.has_large_messages = false;
         for connection in &mut self.connections {
             // No link has this generation, so later events are ignored.
@@ -534,10 +538,10 @@ impl<T> Mux<T> {
         let mut pending = Pending::default();
         for connection in &self.connections {
             for request in self.requests.iter(&connection.sent) {
-                let MuxRequest::Sent { id, at, .. } = request else {
+                let MuxRequest::Sent { id, sent_at, .. } = request else {
                     continue;
                 };
-                let waited = now - *at;
+                let waited = now - *sent_at;
                 if waited < SLOW {
                     // Sent in this order, so the others are younger.
                     break;
@@ -560,14 +564,16 @@ impl<T> Mux<T> {
     /// The connection, unless it is down or the link belongs to an earlier generation.
     fn live_connection(&mut self, link: Link) -> Option<&mut MuxConnection> {
         let connection = self.connections.get_mut(link.connection)?;
-        let is_over = matches!(connection.state, ConnectionState::Down { .. });
-        (connection.life == link.life && !is_over).then_some(connection)
+        let is_down = matches!(connection.state, ConnectionState::Down { .. });
+        (connection.generation == link.generation && !is_down).then_some(connection)
     }
 
     /// The time at which the connection's oldest cancelled request expires.
     fn abandoned_until(&self, connection: &MuxConnection) -> Option<Instant> {
         match self.requests.get(connection.abandoned.front()?)? {
-            MuxRequest::Abandoned { at, .. } => Some(*at + self.config.abandoned_ttl),
+            MuxRequest::Abandoned { cancelled_at, .. } => {
+                Some(*cancelled_at + self.config.abandoned_ttl)
+            }
             _ => None,
         }
     }
@@ -600,7 +606,7 @@ impl<T> Mux<T> {
     }
 }
 
-/// The error of a request that was sent.
+/// Converts the error of a stream to that of a request which was sent on it.
 fn as_sent(error: &TransportError) -> TransportError {
     let mut error = error.clone();
     match &mut error {

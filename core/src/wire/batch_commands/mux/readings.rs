@@ -46,7 +46,7 @@ impl<T> Mux<T> {
     /// The time at which a request in flight was sent.
     pub fn sent_at(&self, ticket: Ticket) -> Option<Instant> {
         match self.requests.get(self.requests.resolve(ticket.0)?)? {
-            MuxRequest::Sent { at, .. } => Some(*at),
+            MuxRequest::Sent { sent_at, .. } => Some(*sent_at),
             _ => None,
         }
     }

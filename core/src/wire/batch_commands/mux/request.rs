@@ -80,15 +80,15 @@ pub(super) enum MuxRequest<T> {
         connection: usize,
         /// Whether it counts towards the limit of requests in flight.
         is_limited: bool,
-        at: Instant,
+        sent_at: Instant,
         deadline: Instant,
     },
-    /// Cancelled after it was sent, at `at`.
+    /// Cancelled after it was sent.
     Abandoned {
         id: u64,
         sent_at: Instant,
         connection: usize,
         is_limited: bool,
-        at: Instant,
+        cancelled_at: Instant,
     },
 }

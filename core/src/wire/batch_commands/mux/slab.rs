@@ -15,7 +15,7 @@ pub(super) struct SlotId {
 
 impl SlotId {
     pub(super) fn to_u64(self) -> u64 {
-        u64::from(self.generation) << 32 | u64::from(self.index)
+        (u64::from(self.generation) << 32) | u64::from(self.index)
     }
 
     pub(super) fn from_u64(number: u64) -> Self {
@@ -38,7 +38,7 @@ struct SlabSlot<V> {
 pub(super) struct Slab<V> {
     slots: Vec<SlabSlot<V>>,
     /// The first free slot; the others follow by `next`.
-    free: u32,
+    first_free: u32,
 }
 
 /// Slots in the order they were appended.
@@ -73,7 +73,7 @@ impl<V> Slab<V> {
     pub(super) fn new() -> Self {
         Slab {
             slots: Vec::new(),
-            free: NIL,
+            first_free: NIL,
         }
     }
 
@@ -87,9 +87,9 @@ impl<V> Slab<V> {
     }
 
     pub(super) fn insert(&mut self, value: V) -> SlotId {
-        if self.free == NIL {
+        if self.first_free == NIL {
             // Far below `NIL`: the caller bounds how much it holds.
-            self.free = self.slots.len() as u32;
+            self.first_free = self.slots.len() as u32;
             self.slots.push(SlabSlot {
                 generation: 0,
                 prev: NIL,
@@ -97,9 +97,9 @@ impl<V> Slab<V> {
                 value: None,
             });
         }
-        let index = self.free;
+        let index = self.first_free;
         let slot = &mut self.slots[index as usize];
-        self.free = std::mem::replace(&mut slot.next, NIL);
+        self.first_free = std::mem::replace(&mut slot.next, NIL);
         slot.value = Some(value);
         SlotId {
             index,
@@ -107,10 +107,10 @@ impl<V> Slab<V> {
         }
     }
 
-    /// The slot of a handle, unless the handle is stale.
-    pub(super) fn resolve(&self, handle: SlotId) -> Option<u32> {
-        let slot = self.slots.get(handle.index as usize)?;
-        (slot.generation == handle.generation && slot.value.is_some()).then_some(handle.index)
+    /// The slot of an id, unless the id is stale.
+    pub(super) fn resolve(&self, id: SlotId) -> Option<u32> {
+        let slot = self.slots.get(id.index as usize)?;
+        (slot.generation == id.generation && slot.value.is_some()).then_some(id.index)
     }
 
     pub(super) fn get(&self, index: u32) -> Option<&V> {
@@ -129,14 +129,14 @@ impl<V> Slab<V> {
         self.slots.get_mut(index as usize)?.value.take()
     }
 
-    /// Frees an unlinked slot. Its handle becomes stale.
+    /// Frees an unlinked slot. Its id becomes stale.
     pub(super) fn free(&mut self, index: u32) {
         if let Some(slot) = self.slots.get_mut(index as usize) {
             slot.value = None;
             slot.generation = slot.generation.wrapping_add(1);
             slot.prev = NIL;
-            slot.next = self.free;
-            self.free = index;
+            slot.next = self.first_free;
+            self.first_free = index;
         }
     }
 

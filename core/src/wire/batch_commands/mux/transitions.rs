@@ -16,46 +16,50 @@ pub(super) enum Retired<T> {
     Abandoned,
 }
 
+/// The facts that decide whether the first queued request joins a frame.
+struct QueueHead {
+    /// The slot of the request.
+    index: u32,
+    level: usize,
+    part_len: usize,
+    deadline: Instant,
+}
+
 impl<T> Mux<T> {
     /// Takes the requests for one frame from the queue, and records them as sent. At most
-    /// `available` of them have normal priority. Expired requests go to `done`.
+    /// `free_slots` of them have normal priority. Expired requests go to `done`.
     pub(super) fn take_parts(
         &mut self,
         now: Instant,
-        connection: usize,
-        mut available: usize,
+        connection_index: usize,
+        mut free_slots: usize,
         done: &mut Vec<Done<T>>,
     ) -> Vec<Bytes> {
-        let count_max = self.config.frame_entries_max.max(1);
+        let parts_max = self.config.frame_entries_max.max(1);
         let mut parts = Vec::new();
         let mut bytes = 0;
-        while parts.len() < count_max
-            && let Some(index) = self.queue.front()
-            && let Some(&MuxRequest::Queued {
-                ref part,
-                level: queue_level,
-                deadline,
-                ..
-            }) = self.requests.get(index)
+        while parts.len() < parts_max
+            && let Some(head) = self.queue_head()
         {
-            let is_expired = deadline <= now;
-            let is_limited = queue_level < level(PRIORITY_HIGH);
-            let has_slot = !is_limited || available > 0;
-            let fits = parts.is_empty() || bytes + part.len() <= self.config.frame_bytes_max;
+            let is_expired = head.deadline <= now;
+            let is_limited = head.level < level(PRIORITY_HIGH);
+            let has_slot = !is_limited || free_slots > 0;
+            let fits = parts.is_empty() || bytes + head.part_len <= self.config.frame_bytes_max;
             let can_send = has_slot && fits;
             if !can_send && !is_expired {
                 break;
             }
 
-            self.queue.unlink(&mut self.requests, index, queue_level);
+            self.queue
+                .unlink(&mut self.requests, head.index, head.level);
             let Some(MuxRequest::Queued {
                 completion, part, ..
-            }) = self.requests.take(index)
+            }) = self.requests.take(head.index)
             else {
                 break;
             };
             if is_expired {
-                self.requests.free(index);
+                self.requests.free(head.index);
                 done.push(self.expired_in_queue(completion));
                 continue;
             }
@@ -64,21 +68,17 @@ impl<T> Mux<T> {
             let sent = MuxRequest::Sent {
                 completion,
                 id,
-                connection,
+                connection: connection_index,
                 is_limited,
-                at: now,
-                deadline,
+                sent_at: now,
+                deadline: head.deadline,
             };
-            self.requests.replace(index, sent);
-            self.track_sent(now, connection, index, id);
-            if is_limited {
-                available -= 1;
-            } else {
-                self.connections[connection].unlimited += 1;
-            }
+            self.requests.replace(head.index, sent);
+            self.track_sent(now, connection_index, head.index, id, is_limited);
+            free_slots -= usize::from(is_limited);
 
             if parts.is_empty() {
-                parts.reserve(count_max.min(self.queue.len + 1));
+                parts.reserve(parts_max.min(self.queue.len + 1));
             }
             bytes += part.len();
             parts.push(part);
@@ -86,10 +86,36 @@ impl<T> Mux<T> {
         parts
     }
 
+    fn queue_head(&self) -> Option<QueueHead> {
+        let index = self.queue.front()?;
+        match self.requests.get(index)? {
+            MuxRequest::Queued {
+                part,
+                level,
+                deadline,
+                ..
+            } => Some(QueueHead {
+                index,
+                level: *level,
+                part_len: part.len(),
+                deadline: *deadline,
+            }),
+            MuxRequest::Sent { .. } | MuxRequest::Abandoned { .. } => None,
+        }
+    }
+
     /// Adds the request in slot `index` to the requests in flight on a connection.
-    fn track_sent(&mut self, now: Instant, connection: usize, index: u32, id: u64) {
-        let connection = &mut self.connections[connection];
+    fn track_sent(
+        &mut self,
+        now: Instant,
+        connection_index: usize,
+        index: u32,
+        id: u64,
+        is_limited: bool,
+    ) {
+        let connection = &mut self.connections[connection_index];
         self.requests.push_back(&mut connection.sent, index);
+        connection.unlimited += usize::from(!is_limited);
         connection.silent_since.get_or_insert(now);
         self.by_id.insert(id, index);
     }
@@ -105,25 +131,28 @@ impl<T> Mux<T> {
     }
 
     /// Removes a request that was sent on this connection. Returns `None` if it has no such id.
-    pub(super) fn retire(&mut self, connection: usize, id: u64) -> Option<Retired<T>> {
+    pub(super) fn retire(&mut self, connection_index: usize, id: u64) -> Option<Retired<T>> {
         let MapEntry::Occupied(entry) = self.by_id.entry(id) else {
             return None;
         };
         let index = *entry.get();
         // An id that arrives on another connection than its request is ignored.
-        match self.requests.get(index)? {
-            MuxRequest::Sent { connection: c, .. }
-            | MuxRequest::Abandoned { connection: c, .. }
-                if *c == connection => {}
-            _ => return None,
+        let is_on_connection = match self.requests.get(index)? {
+            MuxRequest::Sent { connection, .. } | MuxRequest::Abandoned { connection, .. } => {
+                *connection == connection_index
+            }
+            MuxRequest::Queued { .. } => false,
+        };
+        if !is_on_connection {
+            return None;
         }
 
         entry.remove();
-        let connection = &mut self.connections[connection];
+        let connection = &mut self.connections[connection_index];
         let retired = match self.requests.take(index)? {
             MuxRequest::Sent {
                 completion,
-                at,
+                sent_at,
                 is_limited,
                 ..
             } => {
@@ -131,7 +160,7 @@ impl<T> Mux<T> {
                 connection.unlimited -= usize::from(!is_limited);
                 Retired::Awaited {
                     completion,
-                    sent_at: at,
+                    sent_at,
                 }
             }
             MuxRequest::Abandoned { is_limited, .. } => {
@@ -148,11 +177,13 @@ impl<T> Mux<T> {
 
     /// Fails all queued requests.
     pub(super) fn fail_queue(&mut self, error: &TransportError, done: &mut Vec<Done<T>>) {
-        while let Some(index) = self.queue.front()
-            && let Some(MuxRequest::Queued {
+        while let Some(index) = self.queue.front() {
+            let Some(MuxRequest::Queued {
                 completion, level, ..
             }) = self.requests.take(index)
-        {
+            else {
+                break;
+            };
             self.queue.unlink(&mut self.requests, index, level);
             self.requests.free(index);
             done.push(Done {
@@ -165,11 +196,11 @@ impl<T> Mux<T> {
     /// Fails the requests in flight on a connection, and removes its cancelled ones.
     pub(super) fn fail_sent(
         &mut self,
-        connection: usize,
+        connection_index: usize,
         error: &TransportError,
         done: &mut Vec<Done<T>>,
     ) {
-        let connection = &mut self.connections[connection];
+        let connection = &mut self.connections[connection_index];
         connection.unlimited = 0;
         connection.unlimited_abandoned = 0;
         while let Some(index) = connection.sent.front() {

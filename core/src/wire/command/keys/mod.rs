@@ -47,29 +47,29 @@ trait Visitor {
 fn visit_request(command: &mut Command, v: &mut impl Visitor) {
     match command {
         Command::Get(request) => v.key(&mut request.key),
-        Command::Scan(request) => scan_range(
+        Command::Scan(request) => visit_scan_range(
             &mut request.start_key,
             &mut request.end_key,
             request.reverse,
             v,
         ),
         Command::Prewrite(request) => {
-            mutations(&mut request.mutations, v);
+            visit_mutations(&mut request.mutations, v);
             v.key(&mut request.primary_lock);
-            keys(&mut request.secondaries, v);
+            visit_keys(&mut request.secondaries, v);
         }
         Command::Commit(request) => {
-            keys(&mut request.keys, v);
-            optional_key(&mut request.primary_key, v);
+            visit_keys(&mut request.keys, v);
+            visit_optional_key(&mut request.primary_key, v);
         }
         Command::Cleanup(request) => v.key(&mut request.key),
-        Command::BatchGet(request) => keys(&mut request.keys, v),
-        Command::BatchRollback(request) => keys(&mut request.keys, v),
+        Command::BatchGet(request) => visit_keys(&mut request.keys, v),
+        Command::BatchRollback(request) => visit_keys(&mut request.keys, v),
         Command::ScanLock(request) => v.range(&mut request.start_key, &mut request.end_key),
-        Command::ResolveLock(request) => keys(&mut request.keys, v),
+        Command::ResolveLock(request) => visit_keys(&mut request.keys, v),
         Command::DeleteRange(request) => v.range(&mut request.start_key, &mut request.end_key),
         Command::RawGet(request) => v.key(&mut request.key),
-        Command::RawBatchGet(request) => keys(&mut request.keys, v),
+        Command::RawBatchGet(request) => visit_keys(&mut request.keys, v),
         Command::RawPut(request) => v.key(&mut request.key),
         Command::RawBatchPut(request) => {
             for pair in &mut request.pairs {
@@ -77,32 +77,32 @@ fn visit_request(command: &mut Command, v: &mut impl Visitor) {
             }
         }
         Command::RawDelete(request) => v.key(&mut request.key),
-        Command::RawBatchDelete(request) => keys(&mut request.keys, v),
-        Command::RawScan(request) => scan_range(
+        Command::RawBatchDelete(request) => visit_keys(&mut request.keys, v),
+        Command::RawScan(request) => visit_scan_range(
             &mut request.start_key,
             &mut request.end_key,
             request.reverse,
             v,
         ),
         Command::RawDeleteRange(request) => v.range(&mut request.start_key, &mut request.end_key),
-        Command::RawBatchScan(request) => raw_batch_scan(request, v),
+        Command::RawBatchScan(request) => visit_raw_batch_scan(request, v),
         Command::Coprocessor(request) | Command::CoprocessorStream(request) => {
-            ranges(&mut request.ranges, v);
-            versioned_ranges(&mut request.versioned_ranges, v);
+            visit_ranges(&mut request.ranges, v);
+            visit_versioned_ranges(&mut request.versioned_ranges, v);
             for task in &mut request.tasks {
-                ranges(&mut task.ranges, v);
-                versioned_ranges(&mut task.versioned_ranges, v);
+                visit_ranges(&mut task.ranges, v);
+                visit_versioned_ranges(&mut task.versioned_ranges, v);
             }
         }
         Command::PessimisticLock(request) => {
-            mutations(&mut request.mutations, v);
+            visit_mutations(&mut request.mutations, v);
             v.key(&mut request.primary_lock);
         }
-        Command::PessimisticRollback(request) => keys(&mut request.keys, v),
+        Command::PessimisticRollback(request) => visit_keys(&mut request.keys, v),
         Command::CheckTxnStatus(request) => v.key(&mut request.primary_key),
         Command::TxnHeartBeat(request) => v.key(&mut request.primary_lock),
-        Command::CheckSecondaryLocks(request) => keys(&mut request.keys, v),
-        Command::RawCoprocessor(request) => raw_ranges(&mut request.ranges, v),
+        Command::CheckSecondaryLocks(request) => visit_keys(&mut request.keys, v),
+        Command::RawCoprocessor(request) => visit_raw_ranges(&mut request.ranges, v),
         Command::FlashbackToVersion(request) => {
             v.range(&mut request.start_key, &mut request.end_key);
         }
@@ -110,34 +110,34 @@ fn visit_request(command: &mut Command, v: &mut impl Visitor) {
             v.range(&mut request.start_key, &mut request.end_key);
         }
         Command::Flush(request) => {
-            mutations(&mut request.mutations, v);
+            visit_mutations(&mut request.mutations, v);
             v.key(&mut request.primary_key);
         }
-        Command::BufferBatchGet(request) => keys(&mut request.keys, v),
+        Command::BufferBatchGet(request) => visit_keys(&mut request.keys, v),
         Command::RawGetKeyTtl(request) => v.key(&mut request.key),
         Command::RawCompareAndSwap(request) => v.key(&mut request.key),
-        Command::RawChecksum(request) => raw_ranges(&mut request.ranges, v),
+        Command::RawChecksum(request) => visit_raw_ranges(&mut request.ranges, v),
         Command::UnsafeDestroyRange(request) => {
             v.range(&mut request.start_key, &mut request.end_key);
         }
         Command::SplitRegion(request) => {
             #[allow(deprecated, reason = "TiKV reads it")]
-            optional_key(&mut request.split_key, v);
-            keys(&mut request.split_keys, v);
+            visit_optional_key(&mut request.split_key, v);
+            visit_keys(&mut request.split_keys, v);
         }
         Command::MvccGetByKey(request) => v.key(&mut request.key),
         Command::DispatchMppTask(request) => {
-            regions_of_task(&mut request.regions, v);
+            visit_regions_of_task(&mut request.regions, v);
             for table in &mut request.table_regions {
-                regions_of_task(&mut table.regions, v);
+                visit_regions_of_task(&mut table.regions, v);
             }
             v.task(request.meta.get_or_insert_default());
         }
         Command::Compact(request) => v.compaction(request),
         Command::BatchCoprocessor(request) => {
-            regions_of_task(&mut request.regions, v);
+            visit_regions_of_task(&mut request.regions, v);
             for table in &mut request.table_regions {
-                regions_of_task(&mut table.regions, v);
+                visit_regions_of_task(&mut table.regions, v);
             }
         }
         Command::GetStoreSafeTs(request) => {
@@ -166,73 +166,76 @@ fn visit_request(command: &mut Command, v: &mut impl Visitor) {
 
 fn visit_response(response: &mut Response, v: &mut impl Visitor) {
     if let Some(error) = response.region_error_mut() {
-        region_error(error, v);
+        visit_region_error(error, v);
     }
     match response {
-        Response::Get(response) => key_error(&mut response.error, v),
+        Response::Get(response) => visit_key_error(&mut response.error, v),
         Response::Scan(response) => {
-            key_error(&mut response.error, v);
-            pairs(&mut response.pairs, v);
+            visit_key_error(&mut response.error, v);
+            visit_pairs(&mut response.pairs, v);
         }
         Response::ScanPage(rows) | Response::RawScanPage(rows) => v.rows(rows),
-        Response::Prewrite(response) => key_errors(&mut response.errors, v),
-        Response::Commit(response) => key_error(&mut response.error, v),
-        Response::Cleanup(response) => key_error(&mut response.error, v),
+        Response::Prewrite(response) => visit_key_errors(&mut response.errors, v),
+        Response::Commit(response) => visit_key_error(&mut response.error, v),
+        Response::Cleanup(response) => visit_key_error(&mut response.error, v),
         Response::BatchGet(response) => {
-            key_error(&mut response.error, v);
-            pairs(&mut response.pairs, v);
+            visit_key_error(&mut response.error, v);
+            visit_pairs(&mut response.pairs, v);
         }
-        Response::BatchRollback(response) => key_error(&mut response.error, v),
+        Response::BatchRollback(response) => visit_key_error(&mut response.error, v),
         Response::ScanLock(response) => {
-            key_error(&mut response.error, v);
-            locks(&mut response.locks, v);
+            visit_key_error(&mut response.error, v);
+            visit_locks(&mut response.locks, v);
         }
-        Response::ResolveLock(response) => key_error(&mut response.error, v),
-        Response::RawBatchGet(response) => pairs(&mut response.pairs, v),
-        Response::RawScan(response) => pairs(&mut response.kvs, v),
-        Response::RawBatchScan(response) => pairs(&mut response.kvs, v),
+        Response::ResolveLock(response) => visit_key_error(&mut response.error, v),
+        Response::RawBatchGet(response) => visit_pairs(&mut response.pairs, v),
+        Response::RawScan(response) => visit_pairs(&mut response.kvs, v),
+        Response::RawBatchScan(response) => visit_pairs(&mut response.kvs, v),
         Response::Coprocessor(response) | Response::CoprocessorStream(response) => {
-            coprocessor(response, v);
+            visit_coprocessor(response, v);
         }
-        Response::PessimisticLock(response) => key_errors(&mut response.errors, v),
-        Response::PessimisticRollback(response) => key_errors(&mut response.errors, v),
+        Response::PessimisticLock(response) => visit_key_errors(&mut response.errors, v),
+        Response::PessimisticRollback(response) => visit_key_errors(&mut response.errors, v),
         Response::CheckTxnStatus(response) => {
-            key_error(&mut response.error, v);
-            locks(response.lock_info.as_deref_mut(), v);
+            visit_key_error(&mut response.error, v);
+            visit_locks(response.lock_info.as_deref_mut(), v);
         }
-        Response::TxnHeartBeat(response) => key_error(&mut response.error, v),
+        Response::TxnHeartBeat(response) => visit_key_error(&mut response.error, v),
         Response::CheckSecondaryLocks(response) => {
-            key_error(&mut response.error, v);
-            locks(&mut response.locks, v);
+            visit_key_error(&mut response.error, v);
+            visit_locks(&mut response.locks, v);
         }
-        Response::Flush(response) => key_errors(&mut response.errors, v),
+        Response::Flush(response) => visit_key_errors(&mut response.errors, v),
         Response::BufferBatchGet(response) => {
-            key_error(&mut response.error, v);
-            pairs(&mut response.pairs, v);
+            visit_key_error(&mut response.error, v);
+            visit_pairs(&mut response.pairs, v);
         }
         Response::SplitRegion(response) => {
             #[allow(deprecated, reason = "TiKV still fills them in")]
             for part in [&mut response.left, &mut response.right] {
-                part.take_if(|part| !v.region(&mut part.start_key, &mut part.end_key));
+                let Some(region) = part else { continue };
+                let has_own_keys = v.region(&mut region.start_key, &mut region.end_key);
+                if !has_own_keys {
+                    *part = None;
+                }
             }
-            regions(&mut response.regions, v);
-            key_errors(&mut response.errors, v);
+            visit_regions(&mut response.regions, v);
+            visit_key_errors(&mut response.errors, v);
         }
-        Response::MvccGetByKey(response) => mvcc_info(response.info.as_deref_mut(), v),
+        Response::MvccGetByKey(response) => visit_mvcc_info(response.info.as_deref_mut(), v),
         Response::MvccGetByStartTs(response) => {
-            optional_key(&mut response.key, v);
-            mvcc_info(response.info.as_deref_mut(), v);
+            visit_optional_key(&mut response.key, v);
+            visit_mvcc_info(response.info.as_deref_mut(), v);
         }
-        // TiKV returns the lock waits of all keyspaces.
-        Response::GetLockWaitInfo(response) => response.entries.retain_mut(|wait| {
-            let is_own = v.is_own(&wait.key);
-            if is_own {
+        Response::GetLockWaitInfo(response) => {
+            // TiKV returns the lock waits of all keyspaces.
+            response.entries.retain(|wait| v.is_own(&wait.key));
+            for wait in &mut response.entries {
                 v.key(&mut wait.key);
             }
-            is_own
-        }),
-        Response::DispatchMppTask(response) => regions(&mut response.retry_regions, v),
-        Response::BatchCoprocessor(response) => regions(&mut response.retry_regions, v),
+        }
+        Response::DispatchMppTask(response) => visit_regions(&mut response.retry_regions, v),
+        Response::BatchCoprocessor(response) => visit_regions(&mut response.retry_regions, v),
         Response::DeleteRange(_)
         | Response::RawGet(_)
         | Response::RawPut(_)
@@ -266,8 +269,8 @@ fn visit_response(response: &mut Response, v: &mut impl Visitor) {
     }
 }
 
-/// The bounds of a scan. A reverse scan starts at its upper bound.
-fn scan_range(start: &mut Bytes, end: &mut Bytes, is_reverse: bool, v: &mut impl Visitor) {
+/// Visits the bounds of a scan. A reverse scan starts at its upper bound.
+fn visit_scan_range(start: &mut Bytes, end: &mut Bytes, is_reverse: bool, v: &mut impl Visitor) {
     if is_reverse {
         v.range(end, start);
     } else {
@@ -276,7 +279,7 @@ fn scan_range(start: &mut Bytes, end: &mut Bytes, is_reverse: bool, v: &mut impl
 }
 
 /// Visits the ranges of a batch scan, after it has made their implied ends explicit.
-fn raw_batch_scan(request: &mut kvrpcpb::RawBatchScanRequest, v: &mut impl Visitor) {
+fn visit_raw_batch_scan(request: &mut kvrpcpb::RawBatchScanRequest, v: &mut impl Visitor) {
     // To TiKV, a range without an end goes on to the start of the next one.
     let starts = request.ranges.iter().map(|range| range.start_key.clone());
     let starts: Vec<Bytes> = starts.skip(1).collect();
@@ -286,42 +289,42 @@ fn raw_batch_scan(request: &mut kvrpcpb::RawBatchScanRequest, v: &mut impl Visit
         }
     }
     for range in &mut request.ranges {
-        scan_range(&mut range.start_key, &mut range.end_key, request.reverse, v);
+        visit_scan_range(&mut range.start_key, &mut range.end_key, request.reverse, v);
     }
 }
 
-/// An optional key; empty means absent.
-fn optional_key(key: &mut Bytes, v: &mut impl Visitor) {
+/// Visits an optional key; empty means absent.
+fn visit_optional_key(key: &mut Bytes, v: &mut impl Visitor) {
     if !key.is_empty() {
         v.key(key);
     }
 }
 
 /// Visits an informational key. A key of another keyspace is cleared, and is not an error.
-fn informational_key(key: &mut Bytes, v: &mut impl Visitor) {
+fn visit_informational_key(key: &mut Bytes, v: &mut impl Visitor) {
     if v.is_own(key) {
-        optional_key(key, v);
+        visit_optional_key(key, v);
     } else {
         key.clear();
     }
 }
 
-fn keys(keys: &mut [Bytes], v: &mut impl Visitor) {
+fn visit_keys(keys: &mut [Bytes], v: &mut impl Visitor) {
     keys.iter_mut().for_each(|key| v.key(key));
 }
 
-fn mutations(mutations: &mut [kvrpcpb::Mutation], v: &mut impl Visitor) {
+fn visit_mutations(mutations: &mut [kvrpcpb::Mutation], v: &mut impl Visitor) {
     let keys = mutations.iter_mut().map(|mutation| &mut mutation.key);
     keys.for_each(|key| v.key(key));
 }
 
-fn raw_ranges(ranges: &mut [kvrpcpb::KeyRange], v: &mut impl Visitor) {
+fn visit_raw_ranges(ranges: &mut [kvrpcpb::KeyRange], v: &mut impl Visitor) {
     for range in ranges {
         v.range(&mut range.start_key, &mut range.end_key);
     }
 }
 
-fn ranges<'a>(
+fn visit_ranges<'a>(
     ranges: impl IntoIterator<Item = &'a mut coprocessor::KeyRange>,
     v: &mut impl Visitor,
 ) {
@@ -330,67 +333,69 @@ fn ranges<'a>(
     }
 }
 
-fn versioned_ranges(versioned: &mut [coprocessor::VersionedKeyRange], v: &mut impl Visitor) {
-    ranges(versioned.iter_mut().filter_map(|it| it.range.as_mut()), v);
+fn visit_versioned_ranges(versioned: &mut [coprocessor::VersionedKeyRange], v: &mut impl Visitor) {
+    visit_ranges(versioned.iter_mut().filter_map(|it| it.range.as_mut()), v);
 }
 
-fn regions_of_task(regions: &mut [coprocessor::RegionInfo], v: &mut impl Visitor) {
+fn visit_regions_of_task(regions: &mut [coprocessor::RegionInfo], v: &mut impl Visitor) {
     for region in regions {
-        ranges(&mut region.ranges, v);
+        visit_ranges(&mut region.ranges, v);
     }
 }
 
-fn coprocessor(response: &mut coprocessor::Response, v: &mut impl Visitor) {
-    locks(response.locked.as_deref_mut(), v);
-    ranges(&mut response.range, v);
-    for response in &mut response.batch_responses {
-        let error = response.region_error.iter_mut();
-        error.for_each(|error| region_error(error, v));
-        locks(response.locked.as_deref_mut(), v);
+fn visit_coprocessor(response: &mut coprocessor::Response, v: &mut impl Visitor) {
+    visit_locks(response.locked.as_deref_mut(), v);
+    visit_ranges(&mut response.range, v);
+    for task in &mut response.batch_responses {
+        if let Some(error) = &mut task.region_error {
+            visit_region_error(error, v);
+        }
+        visit_locks(task.locked.as_deref_mut(), v);
     }
 }
 
-fn pairs(pairs: &mut [kvrpcpb::KvPair], v: &mut impl Visitor) {
+fn visit_pairs(pairs: &mut [kvrpcpb::KvPair], v: &mut impl Visitor) {
     for pair in pairs {
-        key_error(&mut pair.error, v);
-        optional_key(&mut pair.key, v);
+        visit_key_error(&mut pair.error, v);
+        visit_optional_key(&mut pair.key, v);
     }
 }
 
-/// Regions without keys of the caller are left out.
-fn regions(regions: &mut Vec<metapb::Region>, v: &mut impl Visitor) {
+/// Visits the bounds of each region, and removes the regions that have none of the caller's keys.
+fn visit_regions(regions: &mut Vec<metapb::Region>, v: &mut impl Visitor) {
     regions.retain_mut(|region| v.region(&mut region.start_key, &mut region.end_key));
 }
 
-fn region_error(error: &mut errorpb::Error, v: &mut impl Visitor) {
+fn visit_region_error(error: &mut errorpb::Error, v: &mut impl Visitor) {
     if let Some(error) = &mut error.key_not_in_region {
         v.region(&mut error.start_key, &mut error.end_key);
         v.bound(&mut error.key);
     }
     if let Some(error) = &mut error.epoch_not_match {
-        regions(&mut error.current_regions, v);
+        visit_regions(&mut error.current_regions, v);
     }
     if let Some(error) = &mut error.bucket_version_not_match {
+        // Visits each bound, and removes those that none of the caller's keys follow.
         error.keys.retain_mut(|key| v.bound(key));
     }
 }
 
-fn key_errors(errors: &mut [kvrpcpb::KeyError], v: &mut impl Visitor) {
+fn visit_key_errors(errors: &mut [kvrpcpb::KeyError], v: &mut impl Visitor) {
     errors
         .iter_mut()
-        .for_each(|error| key_error_fields(error, v));
+        .for_each(|error| visit_key_error_fields(error, v));
 }
 
-fn key_error(error: &mut Option<Box<kvrpcpb::KeyError>>, v: &mut impl Visitor) {
+fn visit_key_error(error: &mut Option<Box<kvrpcpb::KeyError>>, v: &mut impl Visitor) {
     if let Some(error) = error {
-        key_error_fields(error, v);
+        visit_key_error_fields(error, v);
     }
 }
 
-fn key_error_fields(error: &mut kvrpcpb::KeyError, v: &mut impl Visitor) {
+fn visit_key_error_fields(error: &mut kvrpcpb::KeyError, v: &mut impl Visitor) {
     let kvrpcpb::KeyError {
         locked,
-        // Texts of TiKV's, which may name keys as they are stored.
+        // Free text from TiKV. Keys in it keep their stored form.
         retryable: _,
         abort: _,
         conflict,
@@ -406,7 +411,7 @@ fn key_error_fields(error: &mut kvrpcpb::KeyError, v: &mut impl Visitor) {
         shared_lock_lost,
         debug_info,
     } = error;
-    locks(locked.as_deref_mut(), v);
+    visit_locks(locked.as_deref_mut(), v);
     if let Some(conflict) = conflict {
         v.key(&mut conflict.key);
         v.key(&mut conflict.primary);
@@ -415,10 +420,10 @@ fn key_error_fields(error: &mut kvrpcpb::KeyError, v: &mut impl Visitor) {
         v.key(&mut deadlock.lock_key);
         v.key(&mut deadlock.deadlock_key);
         let waits = deadlock.wait_chain.iter_mut();
-        waits.for_each(|wait| informational_key(&mut wait.key, v));
+        waits.for_each(|wait| visit_informational_key(&mut wait.key, v));
     }
     if let Some(mismatch) = primary_mismatch {
-        locks(mismatch.lock_info.as_deref_mut(), v);
+        visit_locks(mismatch.lock_info.as_deref_mut(), v);
     }
     let keys = [
         already_exist.as_mut().map(|error| &mut error.key),
@@ -431,25 +436,28 @@ fn key_error_fields(error: &mut kvrpcpb::KeyError, v: &mut impl Visitor) {
     ];
     keys.into_iter().flatten().for_each(|key| v.key(key));
     for info in debug_info.iter_mut().flat_map(|info| &mut info.mvcc_info) {
-        informational_key(&mut info.key, v);
-        mvcc_info(info.mvcc.as_deref_mut(), v);
+        visit_informational_key(&mut info.key, v);
+        visit_mvcc_info(info.mvcc.as_deref_mut(), v);
     }
 }
 
-fn locks<'a>(found: impl IntoIterator<Item = &'a mut kvrpcpb::LockInfo>, v: &mut impl Visitor) {
-    for lock in found {
+fn visit_locks<'a>(
+    locks: impl IntoIterator<Item = &'a mut kvrpcpb::LockInfo>,
+    v: &mut impl Visitor,
+) {
+    for lock in locks {
         v.key(&mut lock.key);
         v.key(&mut lock.primary_lock);
-        keys(&mut lock.secondaries, v);
-        locks(&mut lock.shared_lock_infos, v);
+        visit_keys(&mut lock.secondaries, v);
+        visit_locks(&mut lock.shared_lock_infos, v);
     }
 }
 
-fn mvcc_info(info: Option<&mut kvrpcpb::MvccInfo>, v: &mut impl Visitor) {
+fn visit_mvcc_info(info: Option<&mut kvrpcpb::MvccInfo>, v: &mut impl Visitor) {
     if let Some(lock) = info.and_then(|info| info.lock.as_mut()) {
-        informational_key(&mut lock.primary, v);
+        visit_informational_key(&mut lock.primary, v);
         lock.secondaries
             .iter_mut()
-            .for_each(|key| informational_key(key, v));
+            .for_each(|key| visit_informational_key(key, v));
     }
 }

@@ -19,14 +19,14 @@ use crate::wire::command::{Command, EncodedRows, Response};
 impl Command {
     /// Converts the caller's keys to stored keys. Called once per request, not per attempt.
     pub(crate) fn add_prefixes(&mut self, codec: KeyCodec) {
-        if let (Some(prefix), Some(end)) = (codec.prefix(), codec.end()) {
+        if let (Some(prefix), Some(keyspace_end)) = (codec.prefix(), codec.end()) {
             let mut size = PrefixedSize { bytes: 0 };
             visit_request(self, &mut size);
             let buffer = BytesMut::with_capacity(size.bytes);
             let mut add = AddPrefix {
                 codec,
                 prefix,
-                end,
+                keyspace_end,
                 buffer,
             };
             visit_request(self, &mut add);
@@ -99,7 +99,7 @@ struct AddPrefix {
     codec: KeyCodec,
     prefix: [u8; PREFIX_LEN],
     /// The first key after the keyspace.
-    end: [u8; PREFIX_LEN],
+    keyspace_end: [u8; PREFIX_LEN],
     /// One allocation for all keys of the request.
     buffer: BytesMut,
 }
@@ -127,8 +127,8 @@ impl Visitor for AddPrefix {
         let is_unbounded = end.is_empty() || is_end_of_all(end);
         *end = if !is_unbounded {
             self.write(self.prefix, end)
-        } else if self.end[0] == self.prefix[0] {
-            self.write(self.end, &[])
+        } else if self.keyspace_end[0] == self.prefix[0] {
+            self.write(self.keyspace_end, &[])
         } else {
             // TiKV requires both bounds to begin with the same byte, but the first key after the
             // last keyspace begins with another.
@@ -180,12 +180,16 @@ impl Visitor for RemovePrefix {
 
     fn range(&mut self, start: &mut Bytes, end: &mut Bytes) {
         self.key(start);
-        let is_after_all = **end == self.codec.end().unwrap_or_default();
-        if !is_after_all {
+        // Reverses `AddPrefix::range`: both forms of the keyspace's end become an empty end.
+        let is_keyspace_end = **end == self.codec.end().unwrap_or_default();
+        if !is_keyspace_end {
             self.key(end);
         }
-        let is_last_keyspace = self.codec.end().is_some_and(|end| end[0] != self.prefix[0]);
-        if is_after_all || (is_last_keyspace && **end == LAST) {
+        let is_last_keyspace = self
+            .codec
+            .end()
+            .is_some_and(|next| next[0] != self.prefix[0]);
+        if is_keyspace_end || (is_last_keyspace && **end == LAST) {
             end.clear();
         }
     }
@@ -199,7 +203,8 @@ impl Visitor for RemovePrefix {
     }
 
     fn rows(&mut self, rows: &mut EncodedRows) {
-        self.found_foreign |= !rows.strip_prefix(&self.prefix);
+        let all_had_prefix = rows.strip_prefix(&self.prefix);
+        self.found_foreign |= !all_had_prefix;
     }
 
     fn is_own(&self, key: &Bytes) -> bool {
@@ -216,10 +221,10 @@ impl Visitor for DecodeBounds {
     fn range(&mut self, _: &mut Bytes, _: &mut Bytes) {}
 
     fn region(&mut self, start: &mut Bytes, end: &mut Bytes) -> bool {
-        let range = self.0.decode_range(start, end);
-        let range = range.filter(|range| !range.is_empty());
-        let has_keys = range.is_some();
-        let range = range.unwrap_or_default();
+        let decoded = self.0.decode_range(start, end);
+        let non_empty = decoded.filter(|range| !range.is_empty());
+        let has_keys = non_empty.is_some();
+        let range = non_empty.unwrap_or_default();
         *start = range.start().clone().into();
         *end = range.wire_end().into();
         has_keys

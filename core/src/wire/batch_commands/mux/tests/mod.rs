@@ -61,7 +61,7 @@ fn connect_failed(message: &str) -> TransportError {
 /// A multiplexer that uses all its connections, as after a time of load.
 fn mux(config: MuxConfig) -> Mux<u32> {
     let mut mux = Mux::new("a".into(), config);
-    mux.used = mux.connections.len();
+    mux.used_connections = mux.connections.len();
     mux
 }
 
