@@ -29,6 +29,23 @@ struct Outage {
     cause: Error,
 }
 
+/// The reason for a refresh of the members. It decides whether a failed refresh shows an outage.
+#[derive(Clone, Copy)]
+pub(super) enum RefreshCause {
+    /// The leader is not known, or may have changed.
+    LeaderInDoubt,
+    /// A request has timed out reading etcd. The leader may still serve other requests.
+    SlowEtcd,
+    /// PD has responded to a request, and the periodic refresh is due.
+    Periodic,
+}
+
+impl RefreshCause {
+    pub(super) fn is_leader_serving(self) -> bool {
+        matches!(self, RefreshCause::SlowEtcd | RefreshCause::Periodic)
+    }
+}
+
 impl Availability {
     /// Records the start of a refresh. The leader is serving if one of its responses, or a slow
     /// etcd, has caused the refresh. A failure of the refresh then shows no outage.

@@ -8,9 +8,8 @@ use tikv_proto::pdpb;
 
 use super::access::Access;
 use super::allocator::{Allocator, AllocatorCache};
-use super::availability::Availability;
+use super::availability::{Availability, RefreshCause};
 use super::confirmation::Confirmation;
-use super::discovery::RefreshCause;
 use super::errors::{
     error_from_header, is_final, is_not_pd, is_unimplemented, not_pd, refusal_message,
     with_rate_limit_as_status,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
+use super::availability::RefreshCause;
 use super::client::PdClient;
 use super::forwarding::is_forwarded;
 use crate::backoff::{Service, budget};
@@ -18,23 +19,6 @@ use crate::plant;
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Measure;
 use crate::wire::Command;
-
-/// The reason for a refresh of the members. It decides whether a failed refresh shows an outage.
-#[derive(Clone, Copy)]
-pub(super) enum RefreshCause {
-    /// The leader is not known, or may have changed.
-    LeaderInDoubt,
-    /// A request has timed out reading etcd. The leader may still serve other requests.
-    SlowEtcd,
-    /// PD has responded to a request, and the periodic refresh is due.
-    Periodic,
-}
-
-impl RefreshCause {
-    fn is_leader_serving(self) -> bool {
-        matches!(self, RefreshCause::SlowEtcd | RefreshCause::Periodic)
-    }
-}
 
 impl PdClient {
     /// Queries the members for the leader. Concurrent callers share one refresh.
