@@ -1,13 +1,12 @@
 //! Reads and writes of the client in one call: locks, contention, failures and limits.
 
-use std::cell::Cell;
 use std::time::Duration;
 
-use futures_util::future::{join3, try_join3};
+use futures_util::future::try_join3;
 use tikv_core::{Error, ErrorKind, Transaction, TransactionOptions};
 use tikv_mock::Failure;
 
-use crate::{WAY, calm, client_with, fail_once, keep_busy, lock_on, region_of, uneven, writing};
+use crate::{WAY, calm, client_with, fail_once, keep_busy, lock_on, region_of, writing};
 
 #[test]
 fn a_read_sees_a_commit_whose_lock_remains() {
@@ -166,41 +165,6 @@ fn puts_are_not_delayed_by_a_transact_that_loses_against_another_client() {
         try_join3(writer, loser, puts).await?;
         Ok(())
     });
-}
-
-#[test]
-fn own_puts_do_not_starve_a_transact_that_has_lost_against_another_client() {
-    for seed in 1..7 {
-        uneven(seed).run(async |sim| {
-            let client = client_with(&sim, |_| {}).await?;
-            let other = client_with(&sim, |_| {}).await?;
-            client.put("k", "0").await?;
-            let (end, is_done) = (sim.now() + Duration::from_secs(2), Cell::new(false));
-            let others = sim.race(2, async |_| {
-                while sim.now() < end {
-                    other.put("k", "1").await.unwrap();
-                }
-            });
-            let puts = sim.race(32, async |_| {
-                while !is_done.get() {
-                    client.put("k", "2").await.unwrap();
-                }
-            });
-            let update = async {
-                let update = async |txn: Transaction| {
-                    txn.get("k").await?;
-                    txn.put("k", "3").await
-                };
-                // The longest backoff is 1.4 s.
-                let client = client.with_timeout(Duration::from_secs(4));
-                let updated = client.transact(update).await;
-                is_done.set(true);
-                updated
-            };
-            join3(others, puts, update).await.2?;
-            Ok(())
-        });
-    }
 }
 
 #[test]

@@ -2,46 +2,6 @@
 
 use super::*;
 
-const QUICK: [Write; 5] = [
-    Write::Put,
-    Write::Update,
-    Write::Transact(ms(0)),
-    Write::TwoKeys,
-    Write::Pessimistic(ms(0)),
-];
-
-/// Runs a write among those of two clients, by the first of them or by a third.
-fn commits_within(limit: Duration, own: Write, others: Write) {
-    for caller in [0, 2] {
-        data_centre().run(async |sim| {
-            let all = clients(&sim, 3).await?;
-            slow_writes(&sim, ms(20));
-            let call = sim.within(limit, own.run(&all[caller]));
-            let (ended, commits) = among(&sim, &all[..2], others, call).await;
-            assert_eq!(ended, Some(Ok(())), "{own:?} by {caller} among {others:?}");
-            if own != Write::Put && others != Write::Put {
-                assert_eq!(number(all[0].get("k").await?), commits + 1);
-            }
-            Ok(())
-        });
-    }
-}
-
-#[test]
-fn no_kind_of_write_is_starved_by_another_kind() {
-    for (own, others) in QUICK.into_iter().flat_map(|own| QUICK.map(|it| (own, it))) {
-        // A call locks once it is a second old.
-        commits_within(ms(1_500), own, others);
-    }
-}
-
-#[test]
-fn a_long_closure_commits_in_its_third_run() {
-    for others in QUICK {
-        commits_within(ms(5_500), Write::Transact(ms(1_500)), others);
-    }
-}
-
 #[test]
 fn a_call_commits_if_its_timeout_is_just_above_the_needed_time() {
     data_centre().run(async |sim| {

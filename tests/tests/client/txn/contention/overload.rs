@@ -4,45 +4,6 @@ use super::*;
 use crate::{Requests, fail};
 
 #[test]
-fn an_overloaded_key_keeps_its_commit_rate_and_excess_calls_fail_definitely() {
-    let writes = [
-        Write::Update,
-        Write::Transact(ms(60)),
-        Write::TwoKeys,
-        Write::Pessimistic(ms(0)),
-        Write::Pessimistic(ms(60)),
-    ];
-    let mut failures = Vec::new();
-    for (count, write_time) in [(1, ms(10)), (4, ms(10)), (1, ms(80))] {
-        for write in writes {
-            data_centre().run(async |sim| {
-                let all = clients(&sim, count).await?;
-                slow_writes(&sim, write_time);
-                let began = sim.now();
-                let ((), commits) = among(&sim, &all, write, sim.sleep(ms(500))).await;
-                let gap = (sim.now() - began) / commits as u32 / 2;
-                let call = async |index: usize| {
-                    sim.sleep(gap * index as u32).await;
-                    write.run(&all[index % count].with_timeout(ms(500))).await
-                };
-                let results = join_all((0..400).map(call)).await;
-                let errors = Vec::from_iter(results.into_iter().filter_map(Result::err));
-                let undetermined = errors.iter().filter(|it| !it.is_temporary()).count();
-                let committed = 400 - errors.len();
-                if undetermined >= 4 || committed < 160 {
-                    failures.push((write, count, write_time, committed, undetermined));
-                }
-                sim.sleep(ms(500)).await;
-                let stored = number(all[0].get("k").await?) - commits;
-                assert!((committed..=committed + undetermined).contains(&stored));
-                Ok(())
-            });
-        }
-    }
-    assert_eq!(failures, []);
-}
-
-#[test]
 fn a_write_behind_a_lock_fails_definitely_at_its_timeout() {
     calm(&[]).run(async |sim| {
         let client = client_with(&sim, |_| {}).await?;

@@ -9,7 +9,6 @@ mod late_requests;
 mod late_rollbacks;
 pub(crate) mod lock_keys;
 mod lost_locks;
-mod random_calls;
 mod removals;
 mod scans_for_update;
 mod scans_past_locks;

@@ -16,7 +16,8 @@ use tikv_core::{Error, FairLocking, Result, Transaction, TransactionClient, Tran
 use tikv_mock::Failure;
 use tikv_mock::sim::{Sim, SimRng};
 
-use crate::{SECOND, WAY, add_rule, calm, with_old};
+use super::calm::{SECOND, WAY, calm, client_with};
+use crate::kit::add_rule;
 
 /// Cases share a simulation, since its idle time costs more than their calls.
 const CASES_PER_RUN: u64 = 100;
@@ -277,34 +278,52 @@ async fn run(
     Ok(())
 }
 
+/// Runs `count` cases in one simulation, beginning with the seed `first`.
+fn run_together(first: u64, count: u64, has_faults: bool) {
+    calm(&["c"]).run(async move |sim| {
+        let client = client_with(&sim, |_| {}).await?;
+        let other = client_with(&sim, |_| {}).await?;
+        let options = TransactionOptions::pessimistic().lock_timeout(20 * WAY);
+        let begun = (0..count).map(|_| client.begin_with(options.clone()));
+        let txns = try_join_all(begun).await?;
+        if has_faults {
+            disturb(&sim, &txns, SimRng::stream(first, "faults"));
+        }
+        let cases = txns.iter().zip(first..);
+        join_all(cases.map(async |(txn, seed)| {
+            let result = run(&sim, txn, &other, seed, has_faults).await;
+            assert_eq!(result, Ok(()), "seed {seed}");
+        }))
+        .await;
+        Ok(())
+    });
+}
+
 fn run_seeds(has_faults: bool) {
     let cases = std::env::var("TIKV_MODEL_CASES").map_or(400, |it| it.parse().unwrap());
     for first in (0..cases).step_by(CASES_PER_RUN as usize) {
-        calm(&["c"]).run(async move |sim| {
-            let (client, other) = (with_old(&sim, &[]).await?, with_old(&sim, &[]).await?);
-            let options = TransactionOptions::pessimistic().lock_timeout(20 * WAY);
-            let begun = (0..CASES_PER_RUN).map(|_| client.begin_with(options.clone()));
-            let txns = try_join_all(begun).await?;
-            if has_faults {
-                disturb(&sim, &txns, SimRng::stream(first, "faults"));
-            }
-            let cases = txns.iter().zip(first..);
-            join_all(cases.map(async |(txn, seed)| {
-                let result = run(&sim, txn, &other, seed, has_faults).await;
-                assert_eq!(result, Ok(()), "seed {seed}");
-            }))
-            .await;
-            Ok(())
-        });
+        run_together(first, CASES_PER_RUN, has_faults);
     }
 }
 
-#[test]
-fn calls_that_run_together_hold_exactly_their_locks() {
+pub(super) fn calls_that_run_together_hold_exactly_their_locks() {
     run_seeds(false);
 }
 
-#[test]
-fn calls_that_run_together_keep_their_locks_although_requests_are_late() {
+pub(super) fn calls_that_run_together_keep_their_locks_although_requests_are_late() {
     run_seeds(true);
+}
+
+/// These tests have the names of the searches, because a failure prints a command with that name.
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn calls_that_run_together_hold_exactly_their_locks() {
+        super::run_together(0, 20, false);
+    }
+
+    #[test]
+    fn calls_that_run_together_keep_their_locks_although_requests_are_late() {
+        super::run_together(0, 10, true);
+    }
 }
