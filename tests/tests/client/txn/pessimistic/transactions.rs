@@ -652,6 +652,8 @@ fn a_late_forced_lock_does_not_hide_a_new_key_from_only_if_exists() {
             fail_once(&sim, "PessimisticLock", Failure::Delay(TOO_LATE_TO_UNDO));
             txn.lock_keys(["k"]).await.unwrap_err();
             writing(&client, &["k"]).await?.commit().await?;
+            // Polling is costly, so it begins shortly before the late request arrives.
+            sim.sleep(TOO_LATE_TO_UNDO - Duration::from_secs(2)).await;
             until_locked(&sim, "k").await;
 
             // Another transaction prewrites a skipped key before it is read again.
