@@ -13,7 +13,7 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 
 use super::*;
-use crate::base::invariants::seeded_cases;
+use crate::base::invariants::{CheckInterval, seeded_cases};
 use crate::base::{Committed, TxnConfig, WriteConflict};
 use crate::commit::SharedCommits;
 use crate::txn::buffer::KeyWrite;
@@ -91,6 +91,13 @@ struct Call {
     kept: Option<Bytes>,
 }
 
+impl Call {
+    /// Returns whether a poll does anything.
+    fn can_proceed(&self) -> bool {
+        self.running.is_some() || self.woken.0.load(Ordering::Relaxed)
+    }
+}
+
 struct Task {
     group: StartedGroup,
     began: Instant,
@@ -152,7 +159,13 @@ impl World {
                 timeout_ms,
             } => self.join(key, is_put, timeout_ms),
             Operation::Wait { millis } => self.now = self.now + Duration::from_millis(millis),
-            Operation::Poll { call, writes } if calls > 0 => self.poll(call.index(calls), writes),
+            Operation::Poll { call, writes } if calls > 0 => {
+                let index = call.index(calls);
+                if !self.calls[index].can_proceed() {
+                    return;
+                }
+                self.poll(index, writes);
+            }
             Operation::TimeOut(call) if calls > 0 => self.time_out(call.index(calls)),
             Operation::Drop(call) if calls > 0 => {
                 let call = self.calls.remove(call.index(calls));
@@ -189,7 +202,11 @@ impl World {
 
     fn carry_out_effects(&mut self) {
         let effects = self.queue.take_effects();
-        self.queue.check_invariants();
+        // `take_effects` checks a small queue each time, and a large one only at intervals.
+        let is_checked = CheckInterval::default().is_due(self.queue.members.len());
+        if !is_checked {
+            self.queue.check_invariants();
+        }
         effects.woken.into_iter().for_each(Waker::wake);
         self.tasks
             .extend(effects.started.into_iter().map(|group| Task {
@@ -348,10 +365,15 @@ impl World {
     /// time out.
     fn drain(&mut self) {
         for _ in 0..200 {
+            if self.tasks.is_empty() && !self.calls.iter().any(Call::can_proceed) {
+                break;
+            }
             for _ in 0..3 {
                 for index in (0..self.calls.len()).rev() {
-                    self.poll(index, true);
-                    self.carry_out_effects();
+                    if self.calls[index].can_proceed() {
+                        self.poll(index, true);
+                        self.carry_out_effects();
+                    }
                 }
             }
             for index in (0..self.tasks.len()).rev() {

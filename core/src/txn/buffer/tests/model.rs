@@ -275,10 +275,23 @@ fn apply(buffer: &mut MemBuffer, model: &mut Model, op: &Op) {
         Op::CompactSoon => buffer.compact_at = 0,
         Op::Scan(from, to, page) => check_scan(buffer, model, from, to.as_deref(), *page),
     }
+    if !matches!(op, Op::Set(..) | Op::Delete(..)) {
+        return;
+    }
     // The buffer chooses the time; `check` compares what is left.
     let records: usize = model.cells.values().map(|cell| cell.values.len()).sum();
-    if matches!(op, Op::Set(..) | Op::Delete(..)) && (buffer.log.end() as usize) < records {
+    if (buffer.log.end() as usize) < records {
         model.compact();
+    }
+}
+
+/// Returns whether [`apply`] calls no method that can change the buffer.
+fn changes_nothing(model: &Model, op: &Op) -> bool {
+    match op {
+        Op::Scan(..) | Op::CompactSoon => true,
+        Op::Release | Op::Cleanup => model.stages.is_empty(),
+        Op::Revert(_) => model.checkpoints.is_empty(),
+        _ => false,
     }
 }
 
@@ -350,7 +363,12 @@ fn check_scan(buffer: &MemBuffer, model: &Model, from: &[u8], to: Option<&[u8]>,
 }
 
 fn check(buffer: &MemBuffer, model: &Model) {
+    // Each key that has a value, after the number of its newest record.
+    let mut written: Vec<(u32, &[u8])> = Vec::new();
     for (key, cell) in &model.cells {
+        if let Some((at, _)) = cell.values.last() {
+            written.push((*at, key));
+        }
         let newest = cell.values.last().map(|(_, value)| value.as_slice());
         assert_eq!(buffer.get(key).unwrap().as_deref(), newest, "{key:?}");
         assert_eq!(
@@ -358,14 +376,11 @@ fn check(buffer: &MemBuffer, model: &Model) {
             cell.present.then_some(cell.flags),
             "{key:?}"
         );
-        let history: Vec<&[u8]> = buffer.history(key).unwrap().collect();
-        let expected: Vec<&[u8]> = cell
-            .values
-            .iter()
-            .rev()
-            .map(|(_, v)| v.as_slice())
-            .collect();
-        assert_eq!(history, expected, "{key:?}");
+        let mut history = buffer.history(key).unwrap();
+        for (_, value) in cell.values.iter().rev() {
+            assert_eq!(history.next(), Some(value.as_slice()), "{key:?}");
+        }
+        assert_eq!(history.next(), None, "{key:?}");
         if let Some((snapshot, copied, valid)) = &model.snapshot {
             let got = buffer.get_at(snapshot, key);
             assert_eq!(got.is_ok(), *valid);
@@ -378,30 +393,26 @@ fn check(buffer: &MemBuffer, model: &Model) {
             }
         }
     }
+    written.sort_by(|a, b| b.cmp(a));
     for (depth, stage) in model.stages.iter().enumerate() {
-        let mut written: Vec<(u32, &[u8])> = Vec::new();
-        for (key, cell) in &model.cells {
-            if let Some((at, _)) = cell.values.last().filter(|(at, _)| *at >= stage.end) {
-                written.push((*at, key));
-            }
-        }
-        written.sort_by(|a, b| b.cmp(a));
-        let stage = StageHandle::at_depth(depth + 1);
-        let got = keys(buffer.inspect_stage(stage).unwrap());
-        assert_eq!(
-            got,
-            written.into_iter().map(|(_, key)| key).collect::<Vec<_>>()
-        );
+        let in_stage = written.iter().take_while(|(at, _)| *at >= stage.end);
+        let expected: Vec<&[u8]> = in_stage.map(|(_, key)| *key).collect();
+        let handle = StageHandle::at_depth(depth + 1);
+        let got = keys(buffer.inspect_stage(handle).unwrap());
+        assert_eq!(got, expected);
     }
 }
 
 fn check_sizes(buffer: &MemBuffer, model: &Model) {
-    let newest = |cell: &Cell| cell.values.last().map_or(0, |(_, value)| value.len());
-    assert_eq!(buffer.len(), model.present().count());
-    let size: usize = model
-        .present()
-        .map(|(key, cell)| key.len() + newest(cell))
-        .sum();
+    let mut count = 0;
+    let mut size = 0;
+    for (key, cell) in &model.cells {
+        if cell.present {
+            count += 1;
+            size += key.len() + cell.values.last().map_or(0, |(_, value)| value.len());
+        }
+    }
+    assert_eq!(buffer.len(), count);
     assert_eq!(buffer.size(), size);
     assert_eq!(buffer.is_dirty(), model.dirty);
     assert_eq!(buffer.stage_depth(), model.stages.len());
@@ -412,10 +423,16 @@ proptest! {
     fn the_buffer_matches_its_model_after_any_operations(ops in vec(some_op(), 1..250)) {
         let mut buffer = MemBuffer::new();
         let mut model = Model::default();
+        let mut is_checked = false;
         for op in &ops {
+            let changes_nothing = changes_nothing(&model, op);
             apply(&mut buffer, &mut model, op);
+            if is_checked && changes_nothing {
+                continue;
+            }
             check_sizes(&buffer, &model);
-            if !matches!(op, Op::Set(..) | Op::Delete(..) | Op::Flags(..)) {
+            is_checked = !matches!(op, Op::Set(..) | Op::Delete(..) | Op::Flags(..));
+            if is_checked {
                 check(&buffer, &model);
             }
         }
