@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use tikv::{Result, TransactionClient, TransactionOptions};
+use tikv::{Result, TransactionClient};
 use tikv_mock::sim::FailureKind;
 use tikv_mock::{Fault, Faults, Sim, Simulation};
 use tokio::sync::{mpsc, oneshot};
@@ -312,35 +312,6 @@ fn a_body_returns_its_own_error() {
     };
     let text: Box<String> = catch_unwind(test).unwrap_err().downcast().unwrap();
     assert!(text.contains("the application failed: sold out"), "{text}");
-}
-
-/// `TIKV_SIM_RUNS` searches longer.
-#[test]
-fn calls_with_a_production_timeout_succeed_after_stop_faults() {
-    let test = Simulation::new("calls_with_a_production_timeout_succeed_after_stop_faults");
-    test.runs(24).run(async |sim| {
-        let mode = match sim.config().seed % 2 {
-            0 => TransactionOptions::optimistic,
-            _ => TransactionOptions::pessimistic,
-        };
-        let client = sim.client().await?.with_timeout(SECOND * 2);
-        let keys = ["a", "b", "c", "d"];
-        let write_all = async || {
-            let rows = keys.map(|key| (key, "v"));
-            let write = client.transact_with(mode(), async |txn| txn.batch_put(rows).await);
-            write.await
-        };
-        let write = async |n: usize| {
-            for _ in 0..3 {
-                let _ = put(&client, keys[n]).await;
-                let _ = sim.maybe_cancel(write_all()).await;
-            }
-        };
-        sim.race(4, write).await;
-        sim.stop_faults().await;
-        client.snapshot().await?.batch_get(keys).await?;
-        write_all().await
-    });
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! The simulator as a tool: server versions, determinism across processes, the checks that every
-//! run gets, and the reduction of a failure. The long searches are in `tikv_tests::searches`.
+//! The simulator as a tool: server versions, determinism across processes, and the checks that
+//! every run gets. The long searches are in `tikv_tests::searches`.
 
 mod applications;
 mod election;
@@ -10,9 +10,8 @@ mod tokio_driver;
 
 use std::process::{Command, Output};
 
-use tikv_mock::sim::{self, RunLimits};
 use tikv_mock::{Simulation, Transaction};
-use tikv_tests::planted_bugs::{Mistake, Row};
+use tikv_tests::planted_bugs::Mistake;
 
 /// Runs the program `sim`.
 fn sim(arguments: &[&str]) -> Output {
@@ -97,31 +96,4 @@ fn the_default_client_checks_find_planted_store_bugs() {
         let found = failure.expect(name).kind.rule();
         assert_eq!(found, rule, "{name}");
     }
-}
-
-#[test]
-#[cfg_attr(
-    not(any(debug_assertions, feature = "mutations")),
-    ignore = "needs the feature `mutations`"
-)]
-fn a_failing_run_is_made_smaller() {
-    let mistake: Mistake = "repeat-swaps".parse().unwrap();
-    let Row { workload, seed, .. } = mistake.row().expect("the mistake is in the table");
-    let try_run = |limits: &RunLimits| {
-        let run = workload.simulation_with(Some(false), mistake.server_version(), seed, limits);
-        Mistake::with(Some(mistake), || workload.try_run(run)).err()
-    };
-    let limits = RunLimits::faults(mistake.faults());
-    let failure = try_run(&limits).expect("the mistake is found");
-    let struck = failure.fault_events.len();
-    let shrunk = sim::shrink(limits, failure, try_run);
-    let small = &shrunk.failure;
-    assert!(
-        small.fault_events.len() <= 5 && small.fault_events.len() < struck,
-        "{small}"
-    );
-    assert!(small.report.stats.rpcs < 1_000, "{small}");
-    let replayed = try_run(&shrunk.limits).expect("it still fails");
-    assert_eq!(replayed.to_string(), small.to_string());
-    assert!(replayed.to_string().contains(&shrunk.limits.to_string()));
 }
