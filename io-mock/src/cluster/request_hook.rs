@@ -1,6 +1,7 @@
 //! Injected failures: of the next request for a key, or of any request that a hook chooses.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -139,14 +140,14 @@ pub(super) struct RequestHooks {
     next: Vec<(Bytes, Failure)>,
     /// Requests to stores so far.
     count: u64,
-    delayed: Vec<DelayedRequest>,
+    /// By the time at which they are executed.
+    delayed: BTreeMap<(u64, WaiterId), DelayedRequest>,
 }
 
 /// A request that is executed later.
 #[derive(Clone, Debug)]
 pub(crate) struct DelayedRequest {
     pub(crate) id: WaiterId,
-    due_ms: u64,
     pub(crate) store: StoreId,
     pub(crate) command: Command,
 }
@@ -241,12 +242,8 @@ impl ClusterState {
         command: Command,
     ) -> WaiterId {
         let id = self.lock_waits.next_waiter_id();
-        self.request_hooks.delayed.push(DelayedRequest {
-            id,
-            due_ms,
-            store,
-            command,
-        });
+        let request = DelayedRequest { id, store, command };
+        self.request_hooks.delayed.insert((due_ms, id), request);
         id
     }
 
@@ -258,16 +255,20 @@ impl ClusterState {
 
     /// When the next delayed request is executed.
     pub(super) fn next_delayed_ms(&self) -> Option<u64> {
-        let delayed = self.request_hooks.delayed.iter();
-        delayed.map(|request| request.due_ms).min()
+        let ((due_ms, _), _) = self.request_hooks.delayed.first_key_value()?;
+        Some(*due_ms)
     }
 
-    /// Takes the delayed requests whose time has come.
+    /// Takes the delayed requests whose time has come, in the order of their arrival.
     pub(crate) fn take_delayed(&mut self, now_ms: u64) -> Vec<DelayedRequest> {
-        let delayed = &mut self.request_hooks.delayed;
-        delayed
-            .extract_if(.., |request| request.due_ms <= now_ms)
-            .collect()
+        let mut due = Vec::new();
+        while let Some(first) = self.request_hooks.delayed.first_entry()
+            && first.key().0 <= now_ms
+        {
+            due.push(first.remove());
+        }
+        due.sort_by_key(|request| request.id);
+        due
     }
 }
 
