@@ -293,6 +293,10 @@ impl ClusterState {
 
     /// Takes the reads that can go on, in the order of their arrival.
     pub(crate) fn take_ready_reads(&mut self) -> Vec<PendingReplicaRead> {
+        // This runs after every event, and there rarely is a read.
+        if self.pending_reads.reads.is_empty() {
+            return Vec::new();
+        }
         let reads = std::mem::take(&mut self.pending_reads.reads);
         let (blocked, ready) = reads.into_iter().partition(|read| self.is_pending(read));
         self.pending_reads.reads = blocked;

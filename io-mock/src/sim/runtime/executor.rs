@@ -174,6 +174,14 @@ impl Executor {
     fn complete_replies(&self) {
         loop {
             let mut state = self.shared.lock();
+            // This runs after every event and every poll, and most of them leave nothing to do.
+            if state.replies.is_empty()
+                && state.feed_calls.woken.is_empty()
+                && state.operations.woken.is_empty()
+                && state.operations.swept.is_empty()
+            {
+                return;
+            }
             let mut replies = std::mem::take(&mut state.replies);
             let mut woken = std::mem::take(&mut state.feed_calls.woken);
             woken.append(&mut state.operations.woken);
