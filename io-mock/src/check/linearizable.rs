@@ -64,9 +64,13 @@ impl RegisterOp {
 
 /// Searches for a valid order of the calls on a register that is empty at first.
 pub fn search(calls: &[Call], steps: usize) -> SearchResult {
+    // Such a call would have to come before itself, and `next_calls` relies on there being none.
+    let ends_before_start = |call: &Call| call.answered.is_some_and(|end| end < call.invoked);
+    if calls.iter().any(ends_before_start) {
+        return SearchResult::NotLinearizable;
+    }
     let mut calls: Vec<&Call> = calls.iter().collect();
     calls.sort_by_key(|call| call.invoked);
-    let end = |call: &Call| call.answered.unwrap_or(Instant::FAR_FUTURE);
     let answered = calls.iter().filter(|call| call.answered.is_some()).count();
     let mut tried = BTreeSet::new();
     // The calls so far, the value after them, and the number of returned calls that are left.
@@ -80,13 +84,7 @@ pub fn search(calls: &[Call], steps: usize) -> SearchResult {
             return SearchResult::GaveUp;
         }
         left -= 1;
-        // A call can't come after one that started when it had returned.
-        let open = || (0..calls.len()).filter(|&n| !done.has(n));
-        let first_end = open().map(|n| end(calls[n])).min();
-        let Some(first_end) = first_end else {
-            return SearchResult::Linearizable;
-        };
-        for n in open().take_while(|&n| calls[n].invoked <= first_end) {
+        for n in next_calls(&calls, &done) {
             if let Some(next) = calls[n].what.on(&held) {
                 let after = done.with(n);
                 if tried.insert((after.clone(), next.clone())) {
@@ -99,22 +97,48 @@ pub fn search(calls: &[Call], steps: usize) -> SearchResult {
     SearchResult::NotLinearizable
 }
 
-/// A set of calls, by index.
+/// The indexes of the calls that may come next. `calls` are sorted by their start.
+fn next_calls(calls: &[&Call], done: &Done) -> Vec<usize> {
+    let mut next = Vec::new();
+    let mut first_end = Instant::FAR_FUTURE;
+    for (n, call) in calls.iter().enumerate().skip(done.prefix_len()) {
+        if done.has(n) {
+            continue;
+        }
+        // A call can't come before one that had returned when it started. The remaining calls
+        // start no sooner, so their ends can't exclude a call that has been chosen.
+        if call.invoked > first_end {
+            break;
+        }
+        if let Some(answered) = call.answered {
+            first_end = first_end.min(answered);
+        }
+        next.push(n);
+    }
+    next
+}
+
+/// A set of calls, by index. Bytes are compared at once, while larger integers need a loop.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Done(Vec<u64>);
+struct Done(Vec<u8>);
 
 impl Done {
     fn of(calls: usize) -> Done {
-        Done(vec![0; calls.div_ceil(64)])
+        Done(vec![0; calls.div_ceil(8)])
     }
 
     fn has(&self, n: usize) -> bool {
-        self.0[n / 64] & 1 << (n % 64) != 0
+        self.0[n / 8] & 1 << (n % 8) != 0
+    }
+
+    /// A number of calls from the first one on that are all in the set, rounded down to bytes.
+    fn prefix_len(&self) -> usize {
+        8 * self.0.iter().take_while(|&&byte| byte == u8::MAX).count()
     }
 
     fn with(&self, n: usize) -> Done {
         let mut more = self.clone();
-        more.0[n / 64] |= 1 << (n % 64);
+        more.0[n / 8] |= 1 << (n % 8);
         more
     }
 }
@@ -164,6 +188,8 @@ mod tests {
                 vec![write(1, 5, "a"), read(2, 4, "")],
                 SearchResult::Linearizable,
             ),
+            // A call ends before it starts.
+            (vec![write(2, 1, "a")], SearchResult::NotLinearizable),
             // The old value returns.
             (
                 vec![
