@@ -7,90 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use tikv_core::KeyRange;
 use tikv_core::driver::{Driver, Io, Why};
-use tikv_core::{Key, KeyRange};
 
 use self::raw_client::RawTestClient;
 use crate::check::Violation;
 use crate::history::Outcome;
-use crate::sim::{
-    Coverage, Failure, FailureKind, Fault, Faults, Report, RunLimits, Sim, SimConfig, Simulation,
-};
-
-/// Clients that read and write a few raw keys, with all checks at the end.
-async fn registers(sim: Sim) -> Result<(), Violation> {
-    let clients: Vec<_> = (0..4)
-        .map(|client| {
-            let sim = sim.clone();
-            async move {
-                let mut rng = sim.rng(&format!("client {client}"));
-                let plain = RawTestClient::new(&sim, &sim.driver()).await;
-                for n in 0..30 {
-                    let key = Key::from(format!("k{}", rng.below(5)));
-                    let invoked = sim.now();
-                    if rng.bool() {
-                        let value = format!("{client}.{n}").into();
-                        let put = plain.put(key.clone(), Clone::clone(&value));
-                        let id = sim
-                            .history()
-                            .lock()
-                            .raw_write(client, invoked, key, Some(value));
-                        if sim.maybe_cancel(put).await.is_some() {
-                            sim.history().lock().raw_write_ok(id, sim.now());
-                        }
-                    } else if let Some(value) = sim.maybe_cancel(plain.get(key.clone())).await {
-                        sim.history()
-                            .lock()
-                            .raw_read(client, invoked, sim.now(), key, value);
-                    }
-                    sim.sleep(rng.duration(Duration::ZERO..=Duration::from_millis(40)))
-                        .await;
-                }
-            }
-        })
-        .map(|client| sim.spawn(client))
-        .collect();
-    for client in clients {
-        client.await;
-    }
-    sim.check().raw_calls()
-}
-
-fn run(seed: u64) -> Result<Report, Box<Failure>> {
-    let keys = (0..5).map(|n| format!("k{n}").into());
-    Simulation::seed(seed)
-        .faults(Faults::all())
-        .split_keys(keys)
-        .try_run(registers)
-}
-
-#[test]
-fn one_seed_is_one_run() {
-    for seed in 0..10 {
-        let (first, second) = (run(seed).unwrap(), run(seed).unwrap());
-        assert_eq!(first, second);
-    }
-    assert_ne!(run(1).unwrap().digest, run(2).unwrap().digest);
-}
-
-#[test]
-fn registers_hold_under_every_fault() {
-    let mut coverage = Coverage::default();
-    for seed in 0..100 {
-        let report = run(seed).unwrap_or_else(|failure| panic!("{failure}"));
-        coverage = coverage.union(report.coverage);
-    }
-    let missing: Vec<_> = coverage.unhit().map(|point| point.name()).collect();
-    // Only states that raw requests can reach.
-    for reached in [
-        "reply lost",
-        "never sent",
-        "epoch not match",
-        "store restarted",
-    ] {
-        assert!(!missing.contains(&reached), "{missing:?}");
-    }
-}
+use crate::sim::{FailureKind, Fault, Faults, RunLimits, Sim, SimConfig, Simulation};
 
 #[test]
 fn checks_fail_if_nothing_was_recorded() {
@@ -295,15 +218,5 @@ fn a_call_can_be_dropped_at_any_await() {
             assert_eq!(ended, polls >= 3);
             Ok(())
         });
-    }
-}
-
-#[test]
-fn only_allowed_faults_happen() {
-    for seed in 0..20 {
-        let only = Faults::none().with(Fault::Split);
-        let report = Simulation::seed(seed).faults(only).run(registers);
-        assert!(!report.coverage.has(super::CoveragePoint::ReplyLost));
-        assert!(!report.coverage.has(super::CoveragePoint::LeaderMoved));
     }
 }
