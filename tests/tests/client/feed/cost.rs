@@ -5,7 +5,7 @@ use tikv_core::wire::Command;
 use tikv_core::{KeyRange, Timestamp, TransactionOptions};
 use tikv_mock::RegistrationError;
 
-use super::{MINUTE, Observer, SECOND, changes_until, time_to_present, until, write};
+use super::{MINUTE, Observer, SECOND, changes_until, split_at_all, time_to_present, until, write};
 use crate::{WAY, calm};
 
 fn key(index: usize) -> String {
@@ -65,7 +65,7 @@ fn idle_feeds_with_barriers_send_two_requests_a_minute_at_most() {
 #[test]
 fn a_transaction_that_flushes_late_is_checked_once_for_all_regions_and_feeds() {
     calm(&[]).run(async |sim| {
-        (0..60).for_each(|index| sim.cluster().split_at(key(index)));
+        split_at_all(&sim, (0..60).map(key));
         let client = sim.client().await?;
         let ranges = (0..30)
             .map(|it| KeyRange::prefix(key(it)))
@@ -90,7 +90,7 @@ fn a_transaction_that_flushes_late_is_checked_once_for_all_regions_and_feeds() {
 #[test]
 fn a_feed_starts_although_its_timeout_is_too_short_for_all_regions() {
     calm(&[]).run(async |sim| {
-        (1..200).for_each(|index| sim.cluster().split_at(key(index)));
+        split_at_all(&sim, (1..200).map(key));
         let limited = crate::client_with(&sim, |it| it.stores.max_in_flight = 16.try_into().ok());
         let client = limited.await?;
         let mut feed = client
@@ -178,7 +178,7 @@ fn repeated_writes_with_prefix_r_cause_a_split_only_if_frequent_and_allowed() {
 #[test]
 fn the_regions_of_a_lost_store_are_looked_up_together() {
     calm(&[]).run(async |sim| {
-        (0..150).for_each(|index| sim.cluster().split_at(key(index)));
+        split_at_all(&sim, (0..150).map(key));
         let (observer, client) = Observer::connect(&sim, None).await?;
         let mut feed = client.watch(KeyRange::prefix("k/")).await?;
         // The cached regions expire.

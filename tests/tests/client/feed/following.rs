@@ -6,7 +6,7 @@ use tikv_core::error::Feature;
 use tikv_core::{Error, ErrorKind, KeyRange, Timestamp, TransactionOptions};
 use tikv_mock::RegistrationError;
 
-use super::{MINUTE, Observer, SECOND, changes_until, next_error, until, write};
+use super::{MINUTE, Observer, SECOND, changes_until, next_error, split_at_all, until, write};
 use crate::{WAY, add_rule, calm, two_phase};
 
 #[test]
@@ -227,7 +227,7 @@ fn dropping_the_feed_or_closing_the_client_ends_its_streams() {
 fn an_idle_feed_over_many_regions_sends_the_stores_nothing() {
     calm(&[]).run(async |sim| {
         let (tikv, range) = (sim.cluster(), KeyRange::prefix("k/"));
-        (1..1_000).for_each(|index| tikv.split_at(format!("k/{index:03}")));
+        split_at_all(&sim, (1..1_000).map(|index| format!("k/{index:03}")));
         let (observer, client) = Observer::connect(&sim, None).await?;
         let mut feed = client.watch(range).await?;
         feed.try_next().await?;
@@ -277,7 +277,7 @@ fn a_feed_is_unsupported_if_the_driver_or_the_store_lacks_its_stream() {
 #[test]
 fn a_high_max_in_flight_does_not_slow_the_start() {
     calm(&[]).run(async |sim| {
-        (1..160).for_each(|index| sim.cluster().split_at(format!("k/{index:03}")));
+        split_at_all(&sim, (1..160).map(|index| format!("k/{index:03}")));
         let limited = crate::client_with(&sim, |it| it.stores.max_in_flight = 64.try_into().ok());
         let client = limited.await?.with_timeout(2 * SECOND);
         drop(client.watch(KeyRange::prefix("k/")).await?);
@@ -288,7 +288,7 @@ fn a_high_max_in_flight_does_not_slow_the_start() {
 #[test]
 fn the_wait_for_scans_doubles_regardless_of_the_number_of_regions() {
     calm(&[]).run(async |sim| {
-        (1..100).for_each(|index| sim.cluster().split_at(format!("k/{index:02}")));
+        split_at_all(&sim, (1..100).map(|index| format!("k/{index:02}")));
         let service = sim.cluster().change_data();
         service.hold_scans(true);
         let _feed = sim.client().await?.watch(KeyRange::prefix("k/")).await?;
@@ -304,7 +304,7 @@ fn the_wait_for_scans_doubles_regardless_of_the_number_of_regions() {
 #[test]
 fn all_feeds_together_leave_most_slots_to_other_calls() {
     calm(&[]).run(async |sim| {
-        (1..90).for_each(|index| sim.cluster().split_at(format!("k/{index:02}")));
+        split_at_all(&sim, (1..90).map(|index| format!("k/{index:02}")));
         let limited = crate::client_with(&sim, |it| it.stores.max_in_flight = 8.try_into().ok());
         let client = limited.await?;
         let watch = |_| client.watch(KeyRange::prefix("k/")).into_future();

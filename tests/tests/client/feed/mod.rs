@@ -22,10 +22,18 @@ use tikv_mock::sim::Sim;
 use tikv_proto::cdcpb::{ChangeDataEvent, ChangeDataRequest};
 use tikv_tests::kit::{Record, Wrapper};
 
-use crate::ClientRecord;
+use crate::{ClientRecord, report, split_at};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
+
+/// Splits one region at all keys, and reports the parts to PD. `Cluster::split_at` would report
+/// every region again for each key.
+fn split_at_all(sim: &Sim, keys: impl Iterator<Item = String>) {
+    let keys: Vec<String> = keys.collect();
+    let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
+    report(sim, &split_at(sim, &keys));
+}
 
 /// Commits pairs in one transaction.
 async fn write(client: &TransactionClient, pairs: &[(&str, &str)]) -> Result<Timestamp> {
