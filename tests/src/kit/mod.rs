@@ -27,6 +27,7 @@
 //! ```
 
 mod client;
+mod options;
 mod record;
 mod request;
 mod rules;
@@ -35,6 +36,7 @@ mod tests;
 mod wrapper;
 
 pub use client::{ClientRecord, SentRequest};
+pub use options::two_phase;
 pub use record::Record;
 pub use request::{Request, command_name};
 pub use rules::{

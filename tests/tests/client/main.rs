@@ -42,75 +42,20 @@ use bytes::Bytes;
 use tikv_core::driver::Event;
 use tikv_core::wire::Command;
 use tikv_core::{
-    KvPair, ProtocolConfig, RawClient, Result, Timestamp, Transaction, TransactionClient,
-    TransactionOptions, codec,
+    KvPair, ProtocolConfig, RawClient, Result, Timestamp, Transaction, TransactionClient, codec,
 };
 use tikv_mock::Failure;
 use tikv_mock::cluster::ClusterState;
 use tikv_mock::cluster::inject::InjectedError;
 use tikv_mock::cluster::mvcc::lock::{KeyLock, Lock};
 use tikv_mock::cluster::region::{RegionId, StoreId};
-use tikv_mock::sim::{Latency, SeededRun, Sim, Simulation};
+use tikv_mock::sim::Sim;
 use tikv_proto::{errorpb, kvrpcpb};
 use tikv_tests::kit::{
     ClientRecord, Request, Requests, add_rule, clear_rules, command_name, fail, fail_for_key,
-    fail_once, forbid,
+    fail_once, forbid, two_phase,
 };
-
-const SECOND: Duration = Duration::from_secs(1);
-
-/// The one-way latency of each message.
-const WAY: Duration = Duration::from_millis(10);
-
-/// A cluster without faults, where each message takes [`WAY`].
-fn calm(regions: &[&'static str]) -> SeededRun {
-    let split_keys = regions.iter().map(|key| codec::encode(key.as_bytes()));
-    let split_keys: Vec<Bytes> = split_keys.collect();
-    let count = split_keys.len() as u64 + 1;
-    Simulation::seed(1)
-        .start_without_faults()
-        .split_keys(split_keys)
-        .configure(|config| {
-            config.stores = 3;
-            config.regions = count;
-            config.commit_batch_bytes = 16 * 1024;
-            config.flush_keys = 10;
-            config.scan_page_size = 256;
-            config.managed_lock_ttl = Duration::from_secs(20);
-            config.latency = Latency {
-                min: WAY,
-                typical: WAY,
-                slow: 0,
-                max: WAY,
-            };
-        })
-}
-
-/// One region without faults, where a message takes from half a [`WAY`] to one and a half.
-fn uneven(seed: u64) -> SeededRun {
-    let run = Simulation::seed(seed).start_without_faults();
-    run.configure(|config| {
-        (config.stores, config.regions, config.scan_page_size) = (3, 1, 256);
-        config.commit_batch_bytes = 16 * 1024;
-        config.managed_lock_ttl = Duration::from_secs(20);
-        config.latency = Latency {
-            min: WAY / 2,
-            typical: WAY * 3 / 2,
-            slow: 0,
-            max: WAY * 3 / 2,
-        };
-    })
-}
-
-/// A client with other options than the defaults.
-async fn client_with(
-    sim: &Sim,
-    change: impl FnOnce(&mut ProtocolConfig),
-) -> Result<TransactionClient> {
-    let mut config = ProtocolConfig::default();
-    change(&mut config);
-    TransactionClient::connect_on(Arc::new(sim.driver()), sim.pd_endpoints(), config).await
-}
+use tikv_tests::searches::calm::{SECOND, WAY, calm, client_with, uneven};
 
 /// A raw client with other options than the defaults.
 async fn raw_client_with(sim: &Sim, change: impl FnOnce(&mut ProtocolConfig)) -> Result<RawClient> {
@@ -177,13 +122,6 @@ fn slow_calls(record: &ClientRecord) -> Vec<&'static str> {
         Event::SlowCall { call, .. } => Some(*call),
         _ => None,
     })
-}
-
-/// Only the commit of its primary commits the transaction.
-fn two_phase() -> TransactionOptions {
-    TransactionOptions::optimistic()
-        .async_commit(false)
-        .one_pc(false)
 }
 
 /// Begins a transaction that writes these keys, to be committed in two phases.

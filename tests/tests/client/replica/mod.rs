@@ -3,5 +3,4 @@
 mod forwarding;
 mod preferred_replicas;
 pub(crate) mod replica_reads;
-mod replicas_agree;
 mod stale_reads;

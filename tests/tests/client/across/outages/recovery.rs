@@ -1,12 +1,16 @@
 //! Backoffs that end when their cause has gone, and those that must not.
 
+use std::time::Duration;
+
 use futures_util::future::try_join_all;
-use tikv_core::driver::{BackoffKind, Instant};
+use tikv_core::driver::{BackoffKind, Event, Instant};
+use tikv_core::{Result, TransactionClient};
 use tikv_mock::Failure;
+use tikv_mock::sim::Sim;
 use tikv_tests::kit::{add_rule, clear_rules};
 
-use super::*;
-use crate::keep_busy;
+use super::{Fault, Network, SECOND, connect, long_run, timed};
+use crate::{WAY, calm, keep_busy};
 
 const MS: Duration = Duration::from_millis(1);
 

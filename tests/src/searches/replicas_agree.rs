@@ -12,15 +12,20 @@ use tikv_mock::sim::{Fault, Faults, Sim, SimRng, Simulation};
 /// In several regions, if there are.
 const KEYS: [&str; 4] = ["a", "g", "n", "t"];
 
-#[test]
-fn all_reads_of_a_version_agree_on_all_replicas_under_faults() {
+pub(super) fn all_reads_of_a_version_agree_on_all_replicas_under_faults() {
     all_reads_agree(15);
 }
 
 fn all_reads_agree(seeds: u64) {
+    for reads in compare_reads(seeds) {
+        assert!(reads > seeds as usize * 2, "{reads}");
+    }
+}
+
+/// Returns the numbers of plain and of stale reads that it has compared.
+fn compare_reads(seeds: u64) -> [usize; 2] {
     // Old versions are read again in the end.
     let faults = Faults::all().without(Fault::Gc);
-    // Plain and stale ones.
     let reads = Arc::new([AtomicUsize::new(0), AtomicUsize::new(0)]);
     for seed in 0..seeds {
         let count = reads.clone();
@@ -51,9 +56,7 @@ fn all_reads_agree(seeds: u64) {
             Ok(())
         });
     }
-    for reads in reads.iter().map(|reads| reads.load(Ordering::Relaxed)) {
-        assert!(reads > seeds as usize * 2, "{reads}");
-    }
+    [0, 1].map(|kind: usize| reads[kind].load(Ordering::Relaxed))
 }
 
 /// What was read, of which version, and whether by a stale read.
@@ -163,6 +166,15 @@ fn with_options(snapshot: &Snapshot, rng: &mut SimRng, stale: bool) -> Snapshot 
     snapshot
 }
 
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn all_reads_of_a_version_agree_on_all_replicas_under_faults() {
+        super::compare_reads(2);
+    }
+}
+
+#[cfg(test)]
 mod slow {
     #[test]
     #[ignore = "slow: `just slow` runs it"]

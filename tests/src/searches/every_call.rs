@@ -13,8 +13,9 @@ use tikv_core::{
 use tikv_mock::sim::Sim;
 use tikv_proto::{kvrpcpb, pdpb};
 
-use super::{Fault, Network, SECOND, connect_with, long_run, timed};
-use crate::{WAY, client_with, two_phase};
+use super::calm::{SECOND, WAY, client_with};
+use super::outages::{Fault, Network, connect_with, long_run, timed};
+use crate::kit::two_phase;
 
 const SHORT: Duration = Duration::from_millis(1500);
 const LONG: Duration = Duration::from_secs(400);
@@ -353,11 +354,21 @@ fn check(calls: impl Iterator<Item = &'static Row>) {
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
-#[test]
-fn a_call_tries_until_its_timeout_and_names_the_cause() {
+pub(super) fn a_call_tries_until_its_timeout_and_names_the_cause() {
     check(CALLS.iter().step_by(10));
 }
 
+#[cfg(test)]
+mod tests {
+    use super::{CALLS, check};
+
+    #[test]
+    fn a_call_tries_until_its_timeout_and_names_the_cause() {
+        check(CALLS.iter().take(1));
+    }
+}
+
+#[cfg(test)]
 mod slow {
     use super::*;
 
