@@ -136,7 +136,7 @@ impl KeyspaceCodec {
 
     /// Returns the client's keys between two region keys, such as the bounds of a region or of a
     /// bucket. An empty `end` means no end. Bounds beyond the keyspace are cut to it. A bound that
-    /// is no valid encoding, as raw data causes with API v1, is rounded up to the next key.
+    /// is not validly encoded, as raw data causes with API v1, is rounded up to the next key.
     ///
     /// # Errors
     ///

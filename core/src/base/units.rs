@@ -12,8 +12,8 @@ use super::unit_warnings::{duration_warning, size_warning};
 /// `"1.5 GiB"`.
 ///
 /// Units have any letter case. As in TiKV's own configuration, `K`, `KB` and `KiB` all mean 1024
-/// bytes. A fraction of a byte is rounded down. Binary formats have a plain `T`. With the feature
-/// `tracing`, an ambiguous text, such as `"100Mb"`, causes a warning in the log.
+/// bytes. With such a unit, a fraction of a byte is rounded down. Binary formats have a plain `T`.
+/// With the feature `tracing`, an ambiguous text, such as `"100Mb"`, causes a warning in the log.
 ///
 /// ```
 /// #[derive(serde::Deserialize)]
@@ -25,7 +25,7 @@ use super::unit_warnings::{duration_warning, size_warning};
 ///
 /// # Errors
 ///
-/// The value is no size, or too large for `T`.
+/// The value is not a valid size, or too large for `T`.
 pub fn deserialize_size<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,
@@ -99,7 +99,7 @@ fn parse_size(text: &str) -> Option<u64> {
 ///
 /// # Errors
 ///
-/// The value is no duration.
+/// The value is not a valid duration.
 pub fn deserialize_duration<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,

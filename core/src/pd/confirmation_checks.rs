@@ -39,8 +39,8 @@ impl PdClient {
         .await
     }
 
-    /// Checks that the server at `url` belongs to the client's cluster. After a failure, this looks
-    /// up the leader again before it returns.
+    /// Checks that the server at `url` belongs to the client's cluster. If the server fails the
+    /// check, this looks up the leader again before it returns.
     pub(super) async fn confirm_cluster(
         self: &Arc<Self>,
         call: &Call<'_>,
@@ -60,6 +60,8 @@ impl PdClient {
             pd.confirmation.record(server, io.began());
             Ok(())
         });
+        // Two errors say nothing about the server, and are returned at once: the end of the call's
+        // own time, and a shared query that was dropped without a result.
         let waited = call.wait(Why::MemberRefresh, query).await;
         let task_result = waited.map_err(|error| error.or_last(|| self.outage_cause()))?;
         let confirmed = task_result?;
@@ -71,9 +73,9 @@ impl PdClient {
         let next_hop = self.forwarder().or_else(|| self.known_leader());
         let is_same_route = next_hop.as_ref() == Some(url);
         match error {
-            // The next attempt has another route.
+            // The next attempt has another route, so the mismatch must not end the call.
             Error::ClusterIdMismatch { .. } if is_refreshed && !is_same_route => {
-                Err(Error::pd("GetMembers", format!("not leader: {error}")))
+                Err(as_not_leader(&error))
             }
             Error::ClusterIdMismatch { .. } => Err(error),
             _ if is_same_route && requirement == IdRequirement::Optional => Ok(()),
@@ -98,6 +100,12 @@ impl PdClient {
             }),
         }
     }
+}
+
+/// Converts an error to one that is retried, as the refusal of a follower is.
+/// `ServerText::NotLeader` recognizes it by the first words of its message.
+fn as_not_leader(error: &Error) -> Error {
+    Error::pd("GetMembers", format!("not leader: {error}"))
 }
 
 /// Whether PD serves a request from a client of any cluster.

@@ -55,7 +55,7 @@ impl RegionLookups {
         self.lanes.enter(vec![lane].into())
     }
 
-    /// Passes a request to the circuit breaker. Returns `None` if it is no region lookup.
+    /// Passes a request to the circuit breaker. Returns `None` if it is not a region lookup.
     ///
     /// # Errors
     ///

@@ -88,7 +88,7 @@ pub(super) struct Choice {
 }
 
 impl Choice {
-    /// A request to the peer at `index` that is no replica read.
+    /// A request to the peer at `index` that is not a replica read.
     fn direct(index: usize, stale_read: bool) -> Self {
         Choice {
             index,

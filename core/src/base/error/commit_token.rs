@@ -116,7 +116,7 @@ impl FromStr for CommitToken {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidArgument`]: the text is no token, is damaged, or has an unknown version.
+    /// [`Error::InvalidArgument`]: the text is not a token, is damaged, or has an unknown version.
     fn from_str(text: &str) -> Result<Self> {
         let is_padding = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '\u{feff}');
         let text = text.trim_matches(is_padding).to_ascii_lowercase();

@@ -270,7 +270,7 @@ pub enum ErrorKind {
     Constraint,
     /// The transaction can't continue; a new one may succeed.
     Restart,
-    /// The outcome of a commit is not known.
+    /// The outcome of a commit or of an atomic raw write is not known.
     Undetermined,
     /// Regions, stores or PD could not be reached in time.
     Unavailable,
@@ -315,7 +315,7 @@ impl Error {
         )
     }
 
-    /// Whether the transaction may or may not be committed.
+    /// Whether the transaction or the atomic raw write may or may not have taken effect.
     pub fn is_undetermined(&self) -> bool {
         matches!(self, Error::Undetermined(_))
     }
@@ -625,7 +625,8 @@ pub enum TransportError {
 }
 
 impl TransportError {
-    /// Whether the server may have received, and executed, the request.
+    /// Whether the server may have received, and executed, the request. It is `false` for a read
+    /// whose response was [refused](Self::Refused), since that has changed no data.
     pub fn may_have_been_sent(&self) -> bool {
         match self {
             TransportError::Address { .. }

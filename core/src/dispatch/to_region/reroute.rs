@@ -36,7 +36,8 @@ const CHECK_WAIT_MAX: Duration = Duration::from_millis(250);
 /// A check is awaited for this multiple of its expected time, plus [`CHECK_WAIT_MARGIN`].
 const CHECK_WAIT_FACTOR: u32 = 10;
 const CHECK_WAIT_MARGIN: Duration = Duration::from_millis(10);
-/// If an attempt ends within this multiple of its wait for a check, the wait counts as the cause.
+/// If an attempt ends within this multiple of its wait for a check, the wait counts as the cause
+/// of its timeout or cancellation.
 const LOST_TIME_FACTOR: u32 = 10;
 
 /// A store that needs this long only to name another leader is suspected.
@@ -109,16 +110,18 @@ impl Attempts<'_> {
         self.better_route.lock().take().map(|route| *route)
     }
 
-    /// Checks the leader before the first attempt, since its store is suspected. Otherwise
-    /// each region that has left the store would lose a call with a short timeout, or a raw write.
+    /// Checks the leader before the first attempt, since its store is suspected. Without the check,
+    /// the first request for each region whose leader has moved would go to the old store. It would
+    /// fail if its timeout is short, or if it is a raw write, which is not resent.
     ///
     /// The store may well serve the request. So this waits only for a check that is likely to end
     /// soon, and for at most a quarter of the call's time.
     pub(super) async fn check_before_sending(&mut self, call: &Call<'_>) {
         let region = self.selector.region();
         let store = region.leader_store();
-        let is_used = store.liveness() == Liveness::Reachable || call.config().forwarding;
-        if !is_used || !self.selector.is_for_leader() {
+        let will_contact_leader =
+            store.liveness() == Liveness::Reachable || call.config().forwarding;
+        if !will_contact_leader || !self.selector.is_for_leader() {
             return;
         }
         let Some(check) = self.cluster.check_leader(self.io, region, store) else {
@@ -194,7 +197,8 @@ impl Attempts<'_> {
         leader: &metapb::Peer,
     ) {
         let now = call.now();
-        // Each other region of the slow store would cost a call as much time.
+        // Makes a slow store suspected, so that requests for its other regions check their leader
+        // first.
         if now.since(self.sent_at) >= SLOW_HINT_TIME {
             from.health()
                 .on(Signal::Missed(self.access, self.sent_at), now);
@@ -376,6 +380,7 @@ impl Attempts<'_> {
     fn usual_time(&self, is_unsent: bool) -> Duration {
         match self.when_overdue {
             _ if is_unsent => CONNECT_TIME,
+            // This is longer than the time for which a store lets a request wait for a lock.
             WhenOverdue::FollowsLeaderAfterWait => OVERDUE,
             WhenOverdue::LeavesUnresponsive => SCAN_TIME,
             WhenOverdue::Stays | WhenOverdue::FollowsLeader => OVERDUE_AFTER,
@@ -399,7 +404,8 @@ impl Attempts<'_> {
         };
         match select(pin!(leader_check), test).await {
             Either::Left((checked, _)) => checked,
-            // A closed driver ends each test at once.
+            // A closed driver ends each test at once. The sleep then fails, which stops the
+            // caller's loop.
             Either::Right(_) => sleep(self.io, Duration::from_millis(1), Why::Response).await,
         }
     }
@@ -435,10 +441,10 @@ impl Attempts<'_> {
         let must_stay = route.index == route.known_leader && self.has_limited_retries;
         // If the request keeps returning to this store, its last resend is reserved for a new
         // leader.
-        let has_resends_left = self.kept_open + 1 < KEPT_OPEN_MAX;
+        let has_spare_resend = self.kept_open + 1 < KEPT_OPEN_MAX;
         let mut peers = self.selector.region().peers().iter();
         route.has_alternatives
-            && has_resends_left
+            && has_spare_resend
             && !must_stay
             && peers.any(|peer| !peer.store.health().is_out_of_service())
     }

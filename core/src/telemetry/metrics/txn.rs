@@ -73,7 +73,7 @@ pub enum TxnMeasure {
     HeartbeatsEnded(Duration),
     /// A heartbeat was not sent because its transaction is too old.
     LifetimeReached,
-    /// A statement with fair locking requests (`new`), reuses or has locked keys.
+    /// A statement has requested (`new`), reused or acquired locks with fair locking.
     FairLocks {
         /// `new`, `derived`, `locked_with_conflict` or `non_force_lock`.
         kind: &'static str,

@@ -89,6 +89,8 @@ impl TxnSource {
         {
             facts.ends_in_deletion = buffer.lookup(&last) == Ok(Overlay::Deleted);
         }
+        // `record_hidden` needs the rows of TiKV, and `written_keys` the merged ones. So the merge
+        // comes between them.
         if let Some(read_set) = &self.read_set {
             record_hidden(read_set, &buffer, page);
         }
@@ -158,18 +160,22 @@ impl TxnSource {
         let now = call.now();
         let reverse = fetched.cursor.reverse;
         // The rows are certain only while they are locked. If a lock was lost unnoticed and its row
-        // deleted, this passes one row too many; the commit then fails.
-        let protect_rows =
+        // deleted, this skips one row too many; the commit then fails.
+        let are_locks_valid =
             |locks: &TxnLocks| locks.for_update_ts() <= reads.version() && !locks.have_expired(now);
-        let are_rows_certain = self.is_exact && self.locks.as_deref().is_some_and(protect_rows);
-
+        let are_rows_certain = self.is_exact && self.locks.as_deref().is_some_and(are_locks_valid);
+        // This also renews the TTL of the cached region, which the next request needs anyway.
         let mut part = fetched.cursor.cached_part(reads.cluster(), now);
+        if !are_rows_certain {
+            return Ok(false);
+        }
+
         for _ in 0..SAMPLES_MAX {
+            // The mark is taken first, so that an undo after it invalidates the deletions.
             let mark = mark_all_writes(&self.buffer.lock());
             let deleted = part.and_then(|it| locked_deletions(&self.buffer.lock(), it, reverse));
-            let LockedDeletions { first, last, count } = match deleted {
-                Some(deleted) if are_rows_certain => deleted,
-                _ => break,
+            let Some(LockedDeletions { first, last, count }) = deleted else {
+                break;
             };
 
             let mut after = fetched.cursor.clone();
@@ -229,6 +235,8 @@ fn mark_all_writes(buffer: &MemBuffer) -> UndoMark {
 }
 
 /// Merges the buffered writes into a page. Returns a mark of the buffer if there were any.
+///
+/// A full page is cut to `wanted_rows`, and the cursor `after` then moves back to its last row.
 fn overlay(
     buffer: &MemBuffer,
     before: &ScanCursor,
@@ -250,7 +258,7 @@ fn overlay(
         *page = Page::owned(merged.take(wanted_rows).collect());
     }
     if page.len() >= wanted_rows {
-        // Rows may have been left out.
+        // Rows may have been left out, so the next request must begin after the last kept one.
         page.truncate(wanted_rows);
         *after = before.clone();
         after.advance(&covered, page.last_key(), true);

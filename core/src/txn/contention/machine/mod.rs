@@ -424,7 +424,8 @@ impl AttemptMachine {
                 TurnAction::ReleaseAll,
                 now,
             ),
-            // Otherwise each waiting call would use up its own budget, one after the other.
+            // Releases the waiting calls, which are likely to meet the same error. In their turns,
+            // they would use up their budgets one after the other.
             Error::Locked(_) | Error::Unavailable(_) => {
                 (AttemptState::Ended, AttemptStep::ReleaseAndFail(error))
             }
