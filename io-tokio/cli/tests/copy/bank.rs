@@ -131,14 +131,17 @@ fn every_snapshot_of_a_mirror_has_the_total() {
 /// The steps are those of the book.
 #[test]
 fn a_mirror_catches_up_a_backlog_and_a_deleted_prefix_is_restored() {
-    const MAX_BYTES: usize = 2 << 20;
     let (source, target) = (
         Site::from_variable("COPY_SOURCE"),
         Site::from_variable("COPY_TARGET"),
     );
+    let backlog: usize = std::env::var("COPY_BACKLOG").map_or(20, |it| it.parse().unwrap());
+    // Each transaction of the import must fit. It has a 64th of the backlog, or at most 1 MiB.
+    let is_small = source.served.is_some() && backlog <= 20;
+    let max_bytes: usize = if is_small { 512 << 10 } else { 2 << 20 };
     let stop = transfers(&source);
     let line = format!(
-        "mirror --prefix bank --max-bytes {MAX_BYTES} --target {}",
+        "mirror --prefix bank --max-bytes {max_bytes} --target {}",
         target.pd
     );
     drop(
@@ -146,12 +149,11 @@ fn a_mirror_catches_up_a_backlog_and_a_deleted_prefix_is_restored() {
             .start(&line)
             .until(|it| it.printed("out").contains("following")),
     );
-    let backlog = std::env::var("COPY_BACKLOG").map_or(20, |it| it.parse().unwrap());
     for commit in 0..backlog * 8 {
         let row = |index| {
             (
                 format!("bank-log/{index:02}/{commit}"),
-                vec![b'v'; MAX_BYTES / 8 / 64],
+                vec![b'v'; max_bytes / 8 / 64],
             )
         };
         source.wait(source.client.batch_put((0..64).map(row)));

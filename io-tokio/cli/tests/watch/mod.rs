@@ -250,8 +250,12 @@ fn the_barrier_waits_for_a_consumer_that_is_stuck() {
     // The process has no virtual time. It renews the barrier three times meanwhile.
     std::thread::sleep(Duration::from_millis(2500));
     assert!(barrier() <= saved);
-    while barrier() <= saved {
-        assert!(barrier() <= checkpoint(watch.line().unwrap()));
+    loop {
+        let at = barrier();
+        assert!(at <= checkpoint(watch.line().unwrap()));
+        if at > saved {
+            break;
+        }
     }
 }
 

@@ -141,7 +141,12 @@ fn no_option_of_a_pair_is_silently_ignored() {
             {
                 let mut given = vec![first, second, "target"];
                 if with_needed {
-                    given.extend([needed(first), needed(second)].concat());
+                    let more = [needed(first), needed(second)].concat();
+                    // The line would be the same as the previous one.
+                    if more.is_empty() {
+                        continue;
+                    }
+                    given.extend(more);
                 }
                 let has = |option: &str| given.contains(&option);
                 let operands = match name {

@@ -8,12 +8,13 @@ mod released;
 mod rows;
 mod workloads;
 
+use std::cell::RefCell;
 use std::future::pending;
 use std::io::Cursor;
 use std::path::Path;
 use std::time::Duration;
 
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches};
 use futures_util::FutureExt;
 use tikv::{KeyRange, KvPair, Timestamp, TransactionClient};
 use tikv_mock::{Cluster, ClusterBuilder};
@@ -105,7 +106,11 @@ fn assert_fails<T>(ended: Result<T, Failure>, part: &str) {
 }
 
 fn parse(line: &str) -> Args {
-    Args::try_parse_from(["tikv"].into_iter().chain(line.split_whitespace())).unwrap()
+    // The workloads start many commands, and building the parser costs more than using it.
+    thread_local!(static PARSER: RefCell<clap::Command> = RefCell::new(Args::command()));
+    let words = ["tikv"].into_iter().chain(line.split_whitespace());
+    let matches = PARSER.with_borrow_mut(|parser| parser.try_get_matches_from_mut(words));
+    Args::from_arg_matches(&matches.unwrap()).unwrap()
 }
 
 /// Runs a mirror, by default of `k/`. Dropping this or the next two is as if a process is killed.
