@@ -3,8 +3,6 @@
 //! A command reads the state before its own changes. The exception are shared locks, of which one
 //! command may remove several members: [`WriteBatch::pending_lock`].
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
 use super::engine::Modify;
@@ -31,7 +29,7 @@ pub struct ReleasedLock {
 /// Changes in order. A later change of the same entry wins.
 #[derive(Clone, Debug, Default)]
 pub struct WriteBatch {
-    /// The changes. Add to them only with the methods, which keep the index of locks.
+    /// The changes.
     pub list: Vec<Modify>,
     /// Removed locks.
     pub released: Vec<ReleasedLock>,
@@ -40,39 +38,33 @@ pub struct WriteBatch {
     pub published: Vec<(Key, Lock)>,
     /// Store pessimistic locks, even if the leader could keep them in memory.
     pub stores_locks: bool,
-    /// The position in `list` of the last change of each lock. A command looks up each of its keys.
-    last_lock_changes: BTreeMap<Key, usize>,
 }
 
 impl WriteBatch {
     /// The lock of a key after the previous changes of this command. `None` if they did not change
     /// it, `Some(None)` if they removed it.
     pub fn pending_lock(&self, key: &Key) -> Option<Option<KeyLock>> {
-        match &self.list[*self.last_lock_changes.get(key)?] {
-            Modify::PutLock(_, lock) => Some(Some(lock.clone())),
-            Modify::PutPessimisticLock(_, lock) => Some(Some(KeyLock::Exclusive(lock.clone()))),
-            Modify::DeleteLock(_) => Some(None),
-            Modify::PutWrite(..)
-            | Modify::DeleteWrite(..)
-            | Modify::PutValue(..)
-            | Modify::DeleteValue(..) => unreachable!("only changes of locks are in the index"),
-        }
-    }
-
-    fn push_lock_change(&mut self, key: Key, change: Modify) {
-        self.last_lock_changes.insert(key, self.list.len());
-        self.list.push(change);
+        self.list.iter().rev().find_map(|change| match change {
+            Modify::PutLock(k, lock) if k == key => Some(Some(lock.clone())),
+            Modify::PutPessimisticLock(k, lock) if k == key => {
+                Some(Some(KeyLock::Exclusive(lock.clone())))
+            }
+            Modify::DeleteLock(k) if k == key => Some(None),
+            _ => None,
+        })
     }
 
     /// Sets an exclusive lock.
     pub fn put_lock(&mut self, key: Key, lock: Lock) {
-        self.push_lock_change(key.clone(), Modify::PutLock(key, KeyLock::Exclusive(lock)));
+        self.list
+            .push(Modify::PutLock(key, KeyLock::Exclusive(lock)));
     }
 
     /// Sets the shared locks of a key.
     pub fn put_shared(&mut self, key: Key, mut shared: SharedLocks) {
         shared.written = shared.listed();
-        self.push_lock_change(key.clone(), Modify::PutLock(key, KeyLock::Shared(shared)));
+        self.list
+            .push(Modify::PutLock(key, KeyLock::Shared(shared)));
     }
 
     /// Sets the remaining members of a shared lock, or removes the lock if there are none.
@@ -92,7 +84,7 @@ impl WriteBatch {
 
     /// Sets a pessimistic lock.
     pub fn put_pessimistic(&mut self, key: Key, lock: Lock) {
-        self.push_lock_change(key.clone(), Modify::PutPessimisticLock(key, lock));
+        self.list.push(Modify::PutPessimisticLock(key, lock));
     }
 
     /// Removes the lock of a key.
@@ -103,7 +95,7 @@ impl WriteBatch {
             commit_ts,
             pessimistic,
         });
-        self.push_lock_change(key.clone(), Modify::DeleteLock(key));
+        self.list.push(Modify::DeleteLock(key));
     }
 
     /// Sets a write record.
@@ -129,7 +121,6 @@ impl WriteBatch {
     /// Removes all changes.
     pub fn clear(&mut self) {
         self.list.clear();
-        self.last_lock_changes.clear();
         self.released.clear();
         self.published.clear();
         self.stores_locks = false;
