@@ -15,6 +15,23 @@ use tikv_mock::{Faults, ServerVersion};
 const IN_BACKGROUND: [&str; 2] = ["Barrier::leave", "Gc::worker"];
 /// Types whose futures and streams send no request.
 const WITHOUT_REQUESTS: [&str; 2] = ["RequestStream", "Runtime"];
+/// Short runs, by seed, that together call the methods. They only save time: a search follows for
+/// each method that they miss, so a change of a workload needs no change here.
+const FIRST_RUNS: [(Workload, u64); 13] = [
+    (Workload::Admin, 7),
+    (Workload::Admin, 21),
+    (Workload::Admin, 27),
+    (Workload::Admin, 30),
+    (Workload::Combined, 3),
+    (Workload::Combined, 11),
+    (Workload::Feed, 0),
+    (Workload::Gc, 0),
+    (Workload::Healing, 0),
+    (Workload::RawRegister, 0),
+    (Workload::ReplicaReads, 0),
+    (Workload::Serializable, 11),
+    (Workload::TxnRegister, 0),
+];
 /// The search ends earlier once every method was called.
 const SEEDS: u64 = 60;
 
@@ -109,6 +126,13 @@ pub(crate) fn read_all(folder: &Path) -> String {
     fs::read_dir(folder).unwrap().map(read).collect()
 }
 
+/// The methods that a run calls, and the options that it sets.
+pub(crate) fn calls_of(workload: Workload, seed: u64, limits: &RunLimits) -> BTreeSet<String> {
+    let run = workload.simulation_on(Some(ServerVersion::MASTER), seed, limits);
+    let report = workload.try_run(run);
+    report.unwrap_or_else(|failure| panic!("{failure}")).calls
+}
+
 #[test]
 fn every_method_that_sends_requests_is_called_by_a_workload() {
     let source = read_all(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../core/src"));
@@ -124,18 +148,20 @@ fn every_method_that_sends_requests_is_called_by_a_workload() {
         clients: Some(2),
         ..RunLimits::faults(Faults::none())
     };
+    for (workload, seed) in FIRST_RUNS {
+        let calls = calls_of(workload, seed, &limits);
+        missing.retain(|method| !calls.contains(method));
+    }
     // A workload that has found nothing new for a while skips most seeds.
     let mut idle_seeds = vec![0; Workload::ALL.len()];
     for seed in 0..SEEDS {
         for (workload, idle) in Workload::ALL.iter().zip(&mut idle_seeds) {
             let has_most_calls = matches!(workload, Workload::Admin | Workload::Combined);
-            let is_skipped = *idle >= 2 && !has_most_calls && seed % 10 != 9;
+            let is_skipped = *idle >= 3 && !has_most_calls && seed % 10 != 9;
             if missing.is_empty() || is_skipped {
                 continue;
             }
-            let run = workload.simulation_on(Some(ServerVersion::MASTER), seed, &limits);
-            let report = workload.try_run(run);
-            let calls = report.unwrap_or_else(|failure| panic!("{failure}")).calls;
+            let calls = calls_of(*workload, seed, &limits);
             *idle = if missing.is_disjoint(&calls) {
                 *idle + 1
             } else {

@@ -11,11 +11,11 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use tikv_mock::Faults;
 use tikv_mock::sim::RunLimits;
 use tikv_mock::workload::Workload;
-use tikv_mock::{Faults, ServerVersion};
 
-use crate::api_coverage::{read_all, without_generics, words};
+use crate::api_coverage::{calls_of, read_all, without_generics, words};
 
 /// The files and folders of the core whose types have options. Other methods that return `Self`
 /// compute values, such as keys.
@@ -31,6 +31,24 @@ const IN_MODEL: [&str; 6] = [
 ];
 /// Only drivers call it, and the simulated network has no TLS.
 const OF_DRIVERS: &str = "Endpoints::with_tls";
+/// Short runs, by seed, that together set the options. They only save time: a search follows for
+/// each option that they miss, so a change of a workload needs no change here.
+const FIRST_RUNS: [(Workload, u64); 14] = [
+    (Workload::Admin, 3),
+    (Workload::Admin, 18),
+    (Workload::Admin, 19),
+    (Workload::Admin, 37),
+    (Workload::Combined, 14),
+    (Workload::Combined, 15),
+    (Workload::Feed, 0),
+    (Workload::Feed, 4),
+    (Workload::Feed, 6),
+    (Workload::Gc, 0),
+    (Workload::GroupCommit, 0),
+    (Workload::Mixed, 12),
+    (Workload::RawRegister, 0),
+    (Workload::ReplicaReads, 0),
+];
 /// The search ends earlier once every option was set.
 const SEEDS: u64 = 60;
 
@@ -61,6 +79,7 @@ fn is_option(signature: &str) -> bool {
 /// The options of a source that `rustfmt` has formatted, as `Type::method`.
 fn options(source: &str) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
+    let macros = macros(source);
     let (mut receiver, mut inside, mut rest) = (String::new(), "", source);
     for line in source.split_inclusive('\n') {
         let (from_here, code) = (rest.trim_start(), line.trim());
@@ -81,11 +100,13 @@ fn options(source: &str) -> BTreeSet<String> {
                 false => names.extend(is_option(signature).then_some(name)),
             }
         } else if let Some((name, arguments)) = code.split_once("!(") {
-            names = generated(source, name, words(arguments).next().unwrap_or_default());
+            names = generated(&macros, name, words(arguments).next().unwrap_or_default());
         }
-        for name in names {
-            let types = expand_type(&receiver, inside, source).into_iter();
-            found.extend(types.map(|receiver| format!("{receiver}::{name}")));
+        if names.is_empty() {
+            continue;
+        }
+        for receiver in expand_type(&receiver, inside, source) {
+            found.extend(names.iter().map(|name| format!("{receiver}::{name}")));
         }
     }
     found
@@ -103,10 +124,17 @@ fn expand_type<'a>(name: &'a str, inside: &str, source: &'a str) -> Vec<&'a str>
     types
 }
 
+/// The name of each macro, and the source from its definition on.
+fn macros(source: &str) -> Vec<(&str, &str)> {
+    let starts = source.match_indices("macro_rules! ");
+    let rests = starts.map(|(at, keyword)| &source[at + keyword.len()..]);
+    rests.filter_map(|rest| rest.split_once(" {")).collect()
+}
+
 /// The methods that `name!(form ..)` defines, if that macro is a table of options. Each row begins
 /// with the name of its option in each form: `with_x set_x x`.
-fn generated<'a>(source: &'a str, name: &str, form: &str) -> Vec<&'a str> {
-    let Some((_, definition)) = source.split_once(&format!("macro_rules! {name} {{")) else {
+fn generated<'a>(macros: &[(&str, &'a str)], name: &str, form: &str) -> Vec<&'a str> {
+    let Some(&(_, definition)) = macros.iter().find(|(it, _)| *it == name) else {
         return Vec::new();
     };
     let lines = definition.split("\n}").next().unwrap_or_default().lines();
@@ -149,6 +177,10 @@ fn every_method_that_is_an_option_is_set_by_a_workload_or_the_model() {
         clients: Some(2),
         ..RunLimits::faults(Faults::all())
     };
+    for (workload, seed) in FIRST_RUNS {
+        let calls = calls_of(workload, seed, &limits);
+        missing.retain(|option| !calls.contains(option));
+    }
     for seed in 0..SEEDS {
         for workload in Workload::ALL {
             let is_due = match workload {
@@ -161,9 +193,7 @@ fn every_method_that_is_an_option_is_set_by_a_workload_or_the_model() {
             if missing.is_empty() || !is_due {
                 continue;
             }
-            let run = workload.simulation_on(Some(ServerVersion::MASTER), seed, &limits);
-            let report = workload.try_run(run);
-            let calls = report.unwrap_or_else(|failure| panic!("{failure}")).calls;
+            let calls = calls_of(*workload, seed, &limits);
             missing.retain(|option| !calls.contains(option));
         }
     }
