@@ -8,6 +8,7 @@ use std::time::Duration;
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, Kind, Value};
 use tikv::error::needs_escape;
+use tikv::request::Command;
 use tikv::{Error, KeyRange, RequestSource, ResourceGroup};
 use tikv_mock::server::GrpcCluster;
 use tikv_tests::kit::{Record, Requests};
@@ -34,19 +35,30 @@ fn assert_escaped(texts: &[String]) {
     assert!(texts.iter().any(|text| text.contains(ESCAPED)), "{texts:?}");
 }
 
-/// Makes calls of each kind, and returns their errors.
-async fn application(scene: &Scene) -> Vec<Error> {
+#[derive(Clone, Copy, PartialEq)]
+enum Client {
+    Raw,
+    Transactional,
+}
+
+/// Makes calls of each kind with these clients, and returns their errors.
+async fn application(scene: &Scene, clients: &[Client]) -> Vec<Error> {
     let mut config = scene.config.clone();
     (config.timeout, config.grpc.connections) = (Some(Duration::from_millis(300)), 1);
     config.connect_timeout = Duration::from_millis(300);
     let pd = || scene.served.pd_endpoints();
     let mut errors = Vec::new();
     let calls = async {
-        let raw = config.clone().connect_raw(pd()).await?.with_atomic();
-        errors.extend(raw.put("r", "1").await.err());
-        errors.extend(raw.batch_get(["r", "s"]).await.err());
-        errors.extend(raw.compare_and_swap("r", None, "2").await.err());
-        errors.extend(raw.scan("r"..).into_vec().await.err());
+        if clients.contains(&Client::Raw) {
+            let raw = config.clone().connect_raw(pd()).await?.with_atomic();
+            errors.extend(raw.put("r", "1").await.err());
+            errors.extend(raw.batch_get(["r", "s"]).await.err());
+            errors.extend(raw.compare_and_swap("r", None, "2").await.err());
+            errors.extend(raw.scan("r"..).into_vec().await.err());
+        }
+        if !clients.contains(&Client::Transactional) {
+            return Ok(());
+        }
         let client = config.clone().connect(pd()).await?;
         let group = ResourceGroup::new("group", 1);
         errors.extend(client.pd().put_resource_group(group).await.err());
@@ -127,19 +139,26 @@ fn values(field: &FieldDescriptor, tried: &mut BTreeSet<String>) -> Vec<Value> {
 #[test]
 fn every_text_in_a_response_is_escaped() {
     let pool = DescriptorPool::decode(tikv_proto::FILE_DESCRIPTOR_SET).unwrap();
-    let commands = Record::default();
-    run(async |_| {
-        let (scene, commands) = (Scene::small().await, commands.clone());
-        let requests = Requests::record(&scene.cluster);
-        assert_eq!(application(&scene).await, []);
-        requests
-            .take()
-            .into_iter()
-            .for_each(|it| commands.push(it.message));
-    });
+    let commands = Record::<(Client, Command)>::default();
+    for client in [Client::Raw, Client::Transactional] {
+        run(async |_| {
+            let scene = Scene::small().await;
+            let requests = Requests::record(&scene.cluster);
+            assert_eq!(application(&scene, &[client]).await, []);
+            for request in requests.take() {
+                commands.push((client, request.message));
+            }
+        });
+    }
+    // A client that does not send a command never sees its response.
+    let mut senders: BTreeMap<&str, Vec<Client>> = BTreeMap::new();
+    let mut by_name = BTreeMap::new();
+    for (client, command) in commands.take() {
+        senders.entry(command.label()).or_default().push(client);
+        by_name.insert(command.label(), command);
+    }
     let (mut responses, mut tried) = (Vec::new(), BTreeSet::new());
-    let commands = commands.take().into_iter().map(|it| (it.label(), it));
-    for (name, command) in BTreeMap::from_iter(commands) {
+    for (name, command) in by_name {
         let (service, method) = command.path()[1..].split_once('/').unwrap();
         let service = pool.get_service_by_name(service).expect(service);
         let kind = service
@@ -166,7 +185,7 @@ fn every_text_in_a_response_is_escaped() {
             for (name, response) in responses {
                 let scene = Scene::start(GrpcCluster::builder().stores(1)).await;
                 scene.fail_all(name, reply(response));
-                for error in application(&scene).await {
+                for error in application(&scene, &senders[name]).await {
                     messages.push(error.to_string());
                     let of_layer = tikv_client::Error::from(error).to_string();
                     assert!(!of_layer.contains(needs_escape), "{name}: {of_layer:?}");

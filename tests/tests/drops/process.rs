@@ -1,13 +1,15 @@
 //! Child processes in which any panic is a failure, also one that is caught.
 
 use std::time::Duration;
-use std::{io, panic, process, thread};
+use std::{fmt, io, panic, process, thread};
 
 use metrics_exporter_prometheus::PrometheusBuilder;
-use tracing::Level;
+use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::filter::Targets;
-use tracing_subscriber::fmt::format::FmtSpan;
+use tracing_subscriber::fmt::format::{FmtSpan, Writer};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::prelude::*;
+use tracing_subscriber::registry::LookupSpan;
 
 use super::stage::Kind;
 use crate::child;
@@ -49,9 +51,34 @@ fn prepare(has_telemetry: bool) {
         metrics::set_global_recorder(PrometheusBuilder::new().build_recorder()).unwrap();
         let format = tracing_subscriber::fmt::layer().with_writer(io::sink);
         let format = format.without_time().with_span_events(FmtSpan::CLOSE);
+        let format = format.map_event_format(WithoutTextOfH2);
         let all = Targets::new().with_default(Level::TRACE);
         let subscriber = tracing_subscriber::registry().with(format).with(all);
         tracing::subscriber::set_global_default(subscriber).unwrap();
+    }
+}
+
+/// A format that writes no text for the many events of `h2`. They still use the thread-locals of
+/// the subscriber: the layer's buffer, and the registry's spans.
+struct WithoutTextOfH2<F>(F);
+
+impl<S, N, F> FormatEvent<S, N> for WithoutTextOfH2<F>
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+    F: FormatEvent<S, N>,
+{
+    fn format_event(
+        &self,
+        context: &FmtContext<'_, S, N>,
+        writer: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
+        if event.metadata().target().starts_with("h2") {
+            _ = context.parent_span();
+            return Ok(());
+        }
+        self.0.format_event(context, writer, event)
     }
 }
 
