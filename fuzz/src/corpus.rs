@@ -1,5 +1,4 @@
-//! Runs the fuzz targets on each input of their corpus, without libFuzzer and its instrumented
-//! build.
+//! Runs the fuzz targets on their corpus, without libFuzzer and its instrumented build.
 //!
 //! `fuzz/corpus/TARGET` has the inputs that were written by hand or have found a bug, and
 //! `fuzz/corpus/TARGET.tar.gz` those that a fuzzer has kept for their coverage.
@@ -9,6 +8,8 @@ use std::panic::catch_unwind;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use tempfile::TempDir;
+
 use crate::{application, codec, frame, parser, simulation};
 
 fn corpus() -> PathBuf {
@@ -17,27 +18,34 @@ fn corpus() -> PathBuf {
 }
 
 /// Passes each input of a target, the archived ones too, to each of its checks.
-fn replay(target: &str, checks: &[fn(&[u8])]) {
-    let (archive, archived) = (format!("{target}.tar.gz"), tempfile::tempdir().unwrap());
-    let mut tar = Command::new("tar");
-    tar.current_dir(corpus()).arg("-xzf").arg(archive);
-    assert!(
-        tar.arg("-C")
-            .arg(archived.path())
-            .status()
-            .unwrap()
-            .success()
-    );
-    replay_folder(&corpus().join(target), checks);
-    replay_folder(archived.path(), checks);
+fn replay_all(target: &str, checks: &[fn(&[u8])]) {
+    replay(&inputs_in(&corpus().join(target)), checks);
+    replay(&inputs_in(unpack(target).path()), checks);
 }
 
-fn replay_folder(folder: &Path, checks: &[fn(&[u8])]) {
-    let inputs: Vec<_> = fs::read_dir(folder).unwrap().collect();
+/// Returns a temporary folder with the archived inputs of a target.
+fn unpack(target: &str) -> TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    let mut tar = Command::new("tar");
+    tar.current_dir(corpus());
+    tar.arg("-xzf").arg(format!("{target}.tar.gz"));
+    tar.arg("-C").arg(folder.path());
+    assert!(tar.status().unwrap().success());
+    folder
+}
+
+/// Returns the files of a folder, in the order of their names.
+fn inputs_in(folder: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(folder).unwrap();
+    let mut inputs: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
     assert!(!inputs.is_empty(), "{} is empty", folder.display());
-    for input in inputs {
-        let path = input.unwrap().path();
-        let data = fs::read(&path).unwrap();
+    inputs.sort();
+    inputs
+}
+
+fn replay(inputs: &[PathBuf], checks: &[fn(&[u8])]) {
+    for path in inputs {
+        let data = fs::read(path).unwrap();
         let result = catch_unwind(|| checks.iter().for_each(|check| check(&data)));
         assert!(result.is_ok(), "{} fails", path.display());
     }
@@ -46,26 +54,30 @@ fn replay_folder(folder: &Path, checks: &[fn(&[u8])]) {
 #[test]
 fn codec() {
     let checks = [codec::memcomparable, codec::ranges, codec::catalogue];
-    replay("codec", &checks);
+    replay_all("codec", &checks);
 }
 
 #[test]
 fn frame() {
-    replay("frame", &[frame::answers, frame::requests, frame::stream]);
+    replay_all("frame", &[frame::answers, frame::requests, frame::stream]);
 }
 
+/// `.ci/run` replays the whole archive, with an optimized `replay-operation`.
 #[test]
 fn operation() {
-    replay("operation", &[application::run]);
+    let archived = unpack("operation");
+    let mut inputs = inputs_in(&corpus().join("operation"));
+    inputs.extend(inputs_in(archived.path()).into_iter().step_by(10));
+    replay(&inputs, &[application::run]);
 }
 
 #[test]
 fn parser() {
-    replay("parser", &[parser::run]);
+    replay_all("parser", &[parser::run]);
 }
 
 /// `.ci/run` replays the archive too, with the optimized simulator.
 #[test]
 fn simulation() {
-    replay_folder(&corpus().join("simulation"), &[simulation::run]);
+    replay(&inputs_in(&corpus().join("simulation")), &[simulation::run]);
 }

@@ -187,11 +187,11 @@ fn every_method_that_sends_requests_is_in_the_table_of_timeouts() {
         "ChangeFeed::try_next",
         "Pd::watch_keyspaces",
         "Watch::try_next",
-        // They succeed in an outage: see `hung_store.rs` beside the table.
+        // They succeed in an outage: see `client/across/outages/hung_store.rs`.
         "FairLocking::finish",
         "Transaction::rollback",
     ];
-    let table = include_str!("client/across/outages/every_call.rs");
+    let table = include_str!("../src/searches/every_call.rs");
     let source = read_all(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../core/src"));
     let mut missing = sending_methods(&source);
     missing.retain(|it| !it.starts_with("Io::") && !table.contains(&format!("\"{it}\" =>")));

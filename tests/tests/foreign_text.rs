@@ -11,10 +11,10 @@ use tikv::error::needs_escape;
 use tikv::request::Command;
 use tikv::{Error, KeyRange, RequestSource, ResourceGroup};
 use tikv_mock::server::GrpcCluster;
-use tikv_tests::kit::{Record, Requests};
+use tikv_tests::kit::{Record, Requests, two_phase};
 
 use crate::logs::logged_by;
-use crate::metrics::scene::{Scene, reply, run, two_phases, writing};
+use crate::metrics::scene::{Scene, reply, run, writing};
 
 const TEXT: &str = "ü\r\n\x1b[2J\u{9b}\u{2028}\u{202e}";
 const ESCAPED: &str = r"ü\r\n\x1b[2J\u{9b}\u{2028}\u{202e}";
@@ -74,7 +74,7 @@ async fn application(scene: &Scene, clients: &[Client]) -> Vec<Error> {
                 .err(),
         );
         errors.extend(
-            writing(&client, two_phases(), &["a"])
+            writing(&client, two_phase(), &["a"])
                 .await
                 .commit()
                 .await

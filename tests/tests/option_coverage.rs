@@ -4,7 +4,8 @@
 //! set:
 //!
 //! - a method, by a workload with `set!` (`io-mock/src/workload/calls.rs`), which is observed in
-//!   runs, or in the source of the model (`tests/tests/model`) if it is of one of the model's types;
+//!   runs, or in the source of the model (`tests/src/searches/model`) if it is of one of the
+//!   model's types;
 //! - a field of the configuration, by an assignment such as `config.txn.max_bytes = 1`.
 
 use std::collections::BTreeSet;
@@ -168,7 +169,7 @@ fn every_method_that_is_an_option_is_set_by_a_workload_or_the_model() {
         missing.len() > 150 && missing.remove(OF_DRIVERS),
         "the source was not understood: {missing:?}"
     );
-    let model = source("tests/tests/model");
+    let model = source("tests/src/searches/model");
     missing.retain(|option| {
         let (receiver, name) = option.split_once("::").unwrap();
         !(IN_MODEL.contains(&receiver) && model.contains(&format!(".{name}(")))
@@ -211,7 +212,7 @@ fn every_field_of_the_configuration_is_set_by_a_workload_or_the_model() {
     let setters = [
         "io-mock/src/workload",
         "io-mock/src/sim/runtime/host.rs",
-        "tests/tests/model",
+        "tests/src/searches/model",
     ];
     let setters = setters.map(source).concat();
     missing.retain(|field| !setters.contains(&format!("{field} = ")));

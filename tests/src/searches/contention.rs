@@ -235,7 +235,6 @@ fn transact_among_own_puts(seed: u64) {
     });
 }
 
-/// These tests have the names of the searches, because a failure prints a command with that name.
 #[cfg(test)]
 mod tests {
     use super::*;

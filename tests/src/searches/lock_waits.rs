@@ -211,7 +211,6 @@ pub(super) fn every_lock_wait_ends_under_random_faults() {
     assert!(coverage.has(CoveragePoint::WaitedForLock) && coverage.has(CoveragePoint::Deadlock));
 }
 
-/// This test has the name of the search, because a failure prints a command with that name.
 #[cfg(test)]
 mod tests {
     #[test]

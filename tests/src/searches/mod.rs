@@ -2,12 +2,25 @@
 //!
 //! `sim --search all` runs each in full. The tests at the end of each file run a short sample of
 //! the same code. A search fails by panicking.
+//!
+//! The public modules also have helpers for the tests of the same subject in `tests/client`.
 
 mod applications;
 mod budgets;
+pub mod calm;
+pub mod contention;
+mod every_call;
 mod faults;
+pub mod lock_waits;
 mod mistakes;
+mod model;
 mod modes;
+pub mod outages;
+mod random_calls;
+mod registers;
+mod replicas_agree;
+mod shrinking;
+mod stop_faults;
 mod workloads;
 
 use std::ops::Range;
@@ -37,10 +50,26 @@ pub const ALL: &[Search] = searches![
     applications::correct_applications_pass,
     budgets::raw_calls_end_when_nothing_ever_answers,
     budgets::transactional_calls_end_when_nothing_ever_answers,
+    contention::a_long_closure_commits_in_its_third_run,
+    contention::an_overloaded_key_keeps_its_commit_rate_and_excess_calls_fail_definitely,
+    contention::no_kind_of_write_is_starved_by_another_kind,
+    contention::own_puts_do_not_starve_a_transact_that_has_lost_against_another_client,
+    every_call::a_call_tries_until_its_timeout_and_names_the_cause,
     faults::every_fault_alone_is_survived_and_covered,
+    lock_waits::every_lock_wait_ends_under_random_faults,
     mistakes::every_mistake_is_found_by_the_run_that_the_table_names,
+    model::group_commits_agree_with_the_reference,
+    model::range_deletions_under_locks_agree_with_the_reference,
+    model::the_client_agrees_with_the_reference,
     modes::a_pipelined_load_is_all_or_nothing,
     modes::no_update_is_lost_in_any_mode,
+    random_calls::calls_that_run_together_hold_exactly_their_locks,
+    random_calls::calls_that_run_together_keep_their_locks_although_requests_are_late,
+    registers::one_seed_is_one_run_of_registers,
+    registers::registers_hold_under_every_fault,
+    replicas_agree::all_reads_of_a_version_agree_on_all_replicas_under_faults,
+    shrinking::a_failing_run_is_made_smaller,
+    stop_faults::calls_with_a_production_timeout_succeed_after_stop_faults,
     workloads::every_state_is_reached_under_every_fault,
     workloads::every_workload_survives_every_fault,
     workloads::one_seed_is_one_run,

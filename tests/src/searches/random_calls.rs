@@ -314,7 +314,6 @@ pub(super) fn calls_that_run_together_keep_their_locks_although_requests_are_lat
     run_seeds(true);
 }
 
-/// These tests have the names of the searches, because a failure prints a command with that name.
 #[cfg(test)]
 mod tests {
     #[test]

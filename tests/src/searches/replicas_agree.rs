@@ -170,7 +170,8 @@ fn with_options(snapshot: &Snapshot, rng: &mut SimRng, stale: bool) -> Snapshot 
 mod tests {
     #[test]
     fn all_reads_of_a_version_agree_on_all_replicas_under_faults() {
-        super::compare_reads(2);
+        let [plain, stale] = super::compare_reads(2);
+        assert!(plain + stale > 0);
     }
 }
 

@@ -49,6 +49,7 @@ mod tests {
             runs += 1;
             if runs <= 2 { try_run(limits) } else { None }
         });
+        assert!(runs > 0);
         let replayed = try_run(&shrunk.limits).expect("it still fails");
         assert_eq!(replayed.to_string(), shrunk.failure.to_string());
     }

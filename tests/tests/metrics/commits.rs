@@ -8,8 +8,9 @@ use tikv::request::Response;
 use tikv::{RequestSource, Timestamp, TransactionOptions};
 use tikv_mock::Failure;
 use tikv_proto::{coprocessor, kvrpcpb};
+use tikv_tests::kit::two_phase;
 
-use super::scene::{Exporter, Scene, abort, reply, sleep_ms, two_phases, writing};
+use super::scene::{Exporter, Scene, abort, reply, sleep_ms, writing};
 
 scenarios!(
     txn_commit_counter,
@@ -27,9 +28,9 @@ const SECOND: Duration = Duration::from_secs(1);
 
 fn protocols() -> [TransactionOptions; 3] {
     [
-        two_phases(),
-        two_phases().async_commit(true),
-        two_phases().one_pc(true),
+        two_phase(),
+        two_phase().async_commit(true),
+        two_phase().one_pc(true),
     ]
 }
 
@@ -96,7 +97,7 @@ async fn failed_commits_are_counted_by_their_protocol(exporter: Exporter) {
     sleep_ms(100).await;
 
     // A read after the safe window makes TiKV decline the commit in one phase.
-    let txn = writing(&client, two_phases().one_pc(true), &["b"]).await;
+    let txn = writing(&client, two_phase().one_pc(true), &["b"]).await;
     scene.fail_once("Prewrite", Failure::Delay(3 * SECOND));
     let read = async {
         sleep_ms(2500).await;
@@ -123,8 +124,8 @@ async fn steps_have_their_scope_and_regions(exporter: Exporter) {
         reply(Response::Coprocessor(Default::default())),
     );
     for (client, scope) in [(general, "general"), (internal, "internal")] {
-        let late = writing(&client, two_phases(), &["a"]).await;
-        writing(&client, two_phases(), &["a", "a2", "b", "c"])
+        let late = writing(&client, two_phase(), &["a"]).await;
+        writing(&client, two_phase(), &["a", "a2", "b", "c"])
             .await
             .commit()
             .await
@@ -210,7 +211,7 @@ async fn a_commit_records_its_assertions_and_waits(exporter: Exporter) {
     scene.config.txn.commit_concurrency = 1;
     let client = scene.client().await;
     scene.cluster.put("c", "0");
-    let txn = writing(&client, two_phases(), &["a", "b"]).await;
+    let txn = writing(&client, two_phase(), &["a", "b"]).await;
     for (key, assertion) in [
         (b"c", FlagOp::SetAssertExist),
         (b"d", FlagOp::SetAssertNotExist),
@@ -246,7 +247,7 @@ async fn waits_for_the_clock_of_pd_are_recorded(exporter: Exporter) {
         (10_000, SECOND, false, [1.0, 1.0]),
         (200, Duration::ZERO, false, [1.0, 2.0]),
     ] {
-        let txn = writing(&client, two_phases(), &["a"]).await;
+        let txn = writing(&client, two_phase(), &["a"]).await;
         let after = Timestamp::new(txn.start_timestamp().physical_ms() + ahead_ms, 0);
         txn.set_commit_after(after, max_lag);
         assert_eq!(txn.commit().await.is_ok(), is_ok);
@@ -275,7 +276,7 @@ async fn waits_for_the_clock_of_pd_are_recorded(exporter: Exporter) {
     for (options, ahead_ms, failures) in [
         (both(), 10_000, 3),
         (both().causal_consistency(true), 10_000, 4),
-        (two_phases(), 900, 5),
+        (two_phase(), 900, 5),
     ] {
         let txn = writing(&client, options, &["a"]).await;
         let after = Timestamp::new(txn.start_timestamp().physical_ms() + ahead_ms, 0);
@@ -319,8 +320,8 @@ async fn a_conflict_at_a_local_latch_is_counted(exporter: Exporter) {
     let mut scene = Scene::small().await;
     scene.config.txn.local_latches = NonZeroUsize::new(100);
     let client = scene.client().await;
-    let late = writing(&client, two_phases(), &["a"]).await;
-    let first = writing(&client, two_phases(), &["a"]).await;
+    let late = writing(&client, two_phase(), &["a"]).await;
+    let first = writing(&client, two_phase(), &["a"]).await;
     first.commit().await.unwrap();
     assert!(late.commit().await.unwrap_err().is_conflict());
     exporter.expect(&[

@@ -7,9 +7,9 @@ use tikv::{Lock, TransactionClient};
 use tikv_core::wire::Command;
 use tikv_mock::Failure;
 use tikv_proto::kvrpcpb;
-use tikv_tests::kit::add_rule;
+use tikv_tests::kit::{add_rule, two_phase};
 
-use super::scene::{Exporter, Scene, abort, reply, sleep_ms, two_phases, writing};
+use super::scene::{Exporter, Scene, abort, reply, sleep_ms, writing};
 
 scenarios!(
     heartbeats_are_recorded_until_the_lifetime_ends,
@@ -114,7 +114,7 @@ async fn the_resolver_counts_its_actions(exporter: Exporter) {
 
     scene.cluster.leave_lock("b", SECOND);
     sleep_ms(10).await;
-    writing(&client, two_phases(), &["b"])
+    writing(&client, two_phase(), &["b"])
         .await
         .commit()
         .await
@@ -147,7 +147,7 @@ async fn abandoned_commits_are_resolved_in_counted_tasks(exporter: Exporter) {
         Command::ResolveLock(_) => Some(Failure::Delay(SECOND)),
         _ => None,
     });
-    writing(&client, two_phases(), &["a", "b"])
+    writing(&client, two_phase(), &["a", "b"])
         .await
         .commit()
         .await
@@ -170,7 +170,7 @@ async fn abandoned_commits_are_resolved_in_counted_tasks(exporter: Exporter) {
         ],
     );
 
-    writing(&client, two_phases().async_commit(true), &["b", "c"])
+    writing(&client, two_phase().async_commit(true), &["b", "c"])
         .await
         .commit()
         .await

@@ -55,13 +55,6 @@ pub(crate) async fn sleep_ms(ms: u64) {
     tokio::time::sleep(Duration::from_millis(ms)).await;
 }
 
-/// Options for a commit in two phases.
-pub(crate) fn two_phases() -> TransactionOptions {
-    TransactionOptions::optimistic()
-        .one_pc(false)
-        .async_commit(false)
-}
-
 /// Begins a transaction that writes these keys.
 pub(crate) async fn writing(
     client: &TransactionClient,

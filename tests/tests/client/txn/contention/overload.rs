@@ -1,4 +1,5 @@
-//! More load than a key can take gives definite errors, and keeps the rate of commits.
+//! More load than a key can take gives definite errors. The rate of commits under such a load is
+//! checked in `tests/src/searches/contention.rs`.
 
 use super::*;
 use crate::{Requests, fail};

@@ -4,16 +4,16 @@
 
 use std::time::Duration;
 
-use tikv::driver::Instant;
-use tikv::{Error, Savepoint, Timestamp, TransactionClient, transact_fn};
+use tikv_core::driver::Instant;
+use tikv_core::{Error, Savepoint, Timestamp, TransactionClient, transact_fn};
 use tikv_mock::sim::Sim;
 
-use crate::calls::*;
-use crate::cases::{Action, Case, Step, Transact};
-use crate::check::{Checker, Failure};
-use crate::client::Handles;
-use crate::cluster::{self, Counting, LATENCY, LOCK_TTL, TIMEOUT};
-use crate::convert::{self, bytes_of, key_of, kind_of};
+use super::calls::*;
+use super::cases::{Action, Case, Step, Transact};
+use super::check::{Checker, Failure};
+use super::client::Handles;
+use super::cluster::{self, Counting, LATENCY, LOCK_TTL, TIMEOUT};
+use super::convert::{self, bytes_of, key_of, kind_of};
 
 /// The time that the background work of a call needs, unless the call has abandoned a lock wait.
 const SETTLE: Duration = Duration::from_millis(200);

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use proptest::sample::{select, subsequence};
 use proptest::strategy::Union;
 
-use crate::calls::*;
+use super::calls::*;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Case {

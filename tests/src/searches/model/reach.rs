@@ -1,8 +1,8 @@
-//! The outcomes that the default run must reach, so that it can't pass with trivial cases only.
+//! The outcomes that the full search must reach, so that it can't pass with trivial cases only.
 
 use std::collections::BTreeSet;
 
-use crate::calls::{Call, Event, Reply, commit_ts};
+use super::calls::{Call, Event, Reply, commit_ts};
 
 /// Each call, with the results that it must return at least once.
 const WANTED: &[&str] = &[

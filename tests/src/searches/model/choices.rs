@@ -3,7 +3,7 @@
 
 use std::cell::{Cell, RefCell};
 
-use crate::calls::{Event, Kind, Outcome, Records};
+use super::calls::{Event, Kind, Outcome, Records};
 
 /// One run of a call in the reference.
 pub(crate) struct Choices<'a> {

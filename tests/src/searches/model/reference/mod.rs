@@ -15,9 +15,9 @@ use std::mem::{discriminant, take};
 
 use self::reads::{Cursor, View};
 use self::validation::{Detail, ReadSet};
-use crate::calls::Kind::*;
-use crate::calls::*;
-use crate::choices::Choices;
+use super::calls::Kind::*;
+use super::calls::*;
+use super::choices::Choices;
 
 #[derive(Clone, PartialEq)]
 pub(crate) struct Model<'a> {

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tikv::config::PageSizing;
-use tikv::driver::{Measure, ProtocolConfig};
-use tikv::{TransactionClient, codec};
+use crate::kit::{Record, Wrapper};
+use tikv_core::config::PageSizing;
+use tikv_core::driver::Measure;
+use tikv_core::{ProtocolConfig, TransactionClient, codec};
 use tikv_mock::cluster::key::Key as StoredKey;
 use tikv_mock::cluster::mvcc::lock::KeyLock;
 use tikv_mock::cluster::mvcc::write_record::WriteKind;
 use tikv_mock::sim::{Latency, SeededRun, Sim, Simulation};
-use tikv_tests::kit::{Record, Wrapper};
 
-use crate::calls::*;
-use crate::convert::{key_of, val_of};
+use super::calls::*;
+use super::convert::{key_of, val_of};
 
 /// The time of a message in one direction.
 pub(crate) const LATENCY: Duration = Duration::from_millis(1);

@@ -10,11 +10,11 @@
 //! dropped futures, and uses handles after their transaction has ended. A failure is shrunk to a
 //! few calls, which are printed with the result that was found and those that were allowed.
 //! `TIKV_MODEL_CASES` sets the number of cases, by default 1,500, and `TIKV_MODEL_SEED` the first
-//! seed.
+//! seed. So `just model 1 SEED` repeats a case of `the_client_agrees_with_the_reference`.
 //!
-//! Calls run one after the other, on seven keys. So the model has no lock wait that
-//! succeeds, and no large pages. `tests/tests/client/txn/pessimistic/random_calls.rs` runs lock
-//! calls and statements together, also with late requests. It reads `TIKV_MODEL_CASES` too.
+//! Calls run one after the other, on seven keys. So the model has no lock wait that succeeds, and no
+//! large pages. The search in `random_calls.rs` runs lock calls and statements together, also with
+//! late requests. It reads `TIKV_MODEL_CASES` too.
 //!
 //! Only the cases of group commit have concurrent calls: `put`, `delete` and `update` on keys
 //! without locks. Their results must be those of some order.
@@ -29,7 +29,7 @@
 //! | `cases` | the random cases |
 //! | `run`, `client`, `convert`, `cluster` | the run of a case on the simulated cluster |
 //! | `check` | the comparison, and the report of a difference |
-//! | `reach` | the outcomes that the default run must have |
+//! | `reach` | the outcomes that the full search must have |
 
 mod calls;
 mod cases;
@@ -42,14 +42,16 @@ mod reach;
 mod reference;
 mod run;
 
+use std::ops::Range;
+
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
-
 use tikv_mock::sim::SimRng;
 
-use crate::cases::Case;
-use crate::check::Failure;
-use crate::reach::Reached;
+use self::calls::Event;
+use self::cases::Case;
+use self::check::Failure;
+use self::reach::Reached;
 
 const CASES: u64 = 1_500;
 /// Bounds the time of a failing test.
@@ -107,70 +109,91 @@ fn shrink(mut tree: impl ValueTree<Value = Case>, failure: Failure) -> String {
     format!("{:?}\n{}", smallest.0.setup, smallest.1)
 }
 
-#[test]
-fn the_client_agrees_with_the_reference() {
-    let (first, count) = (variable("TIKV_MODEL_SEED"), variable("TIKV_MODEL_CASES"));
-    let (cases, mut reached) = (cases::cases(), Reached::default());
-    // Inside a runtime, a simulation starts none of its own, which only costs time.
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .build()
-        .unwrap();
-    let _inside = runtime.enter();
-    for seed in (first.unwrap_or(0)..).take(count.unwrap_or(CASES) as usize) {
-        let tree = draw(&cases, seed);
+/// Runs the case of each seed, and passes its events to `inspect`.
+///
+/// # Panics
+///
+/// If a case fails, with the report of a smaller one.
+fn run_cases(
+    cases: &impl Strategy<Value = Case>,
+    seeds: Range<u64>,
+    mut inspect: impl FnMut(&[Event]),
+) {
+    for seed in seeds {
+        let tree = draw(cases, seed);
         match run::run(&tree.current()) {
-            Ok(events) => reached.add(&events),
+            Ok(events) => inspect(&events),
             Err(failure) => panic!(
-                "the case of seed {seed} fails; `just model 1 {seed}` repeats it. Calls with a `+` \
-                 do not wait for background work.\n{}",
+                "the case of seed {seed} fails; in the main search, `just model 1 {seed}` repeats \
+                 it. Calls with a `+` do not wait for background work.\n{}",
                 shrink(tree, failure)
             ),
         }
     }
-    if (first, count) == (None, None) {
+}
+
+/// Runs the cases of group commit, and returns the number of sets of calls that share a commit.
+fn count_shared_commits(seeds: Range<u64>) -> usize {
+    let mut shared = 0;
+    run_cases(&cases::group_commits(), seeds, |events| {
+        let sharing = events.iter().filter(|it| reach::shares_a_commit(it));
+        shared += sharing.count();
+    });
+    shared
+}
+
+pub(super) fn the_client_agrees_with_the_reference() {
+    let first = variable("TIKV_MODEL_SEED");
+    let count = variable("TIKV_MODEL_CASES");
+    let start = first.unwrap_or(0);
+    let seeds = start..start.saturating_add(count.unwrap_or(CASES));
+    let mut reached = Reached::default();
+    run_cases(&cases::cases(), seeds, |events| reached.add(events));
+    if first.is_none() && count.is_none() {
         reached.assert_complete();
     }
 }
 
 /// Few of the other cases delete a range after a lock has met a newer version.
-#[test]
-fn range_deletions_under_locks_agree_with_the_reference() {
-    let cases = cases::range_deletions();
-    for seed in 0..variable("TIKV_MODEL_CASES").unwrap_or(CASES) / 10 {
-        let tree = draw(&cases, seed);
-        if let Err(failure) = run::run(&tree.current()) {
-            panic!("the case of seed {seed} fails.\n{}", shrink(tree, failure));
-        }
-    }
+pub(super) fn range_deletions_under_locks_agree_with_the_reference() {
+    let count = variable("TIKV_MODEL_CASES").unwrap_or(CASES);
+    run_cases(&cases::range_deletions(), 0..count / 10, |_| {});
 }
 
-#[test]
-fn group_commits_agree_with_the_reference() {
-    let (cases, count) = (cases::group_commits(), variable("TIKV_MODEL_CASES"));
-    let mut shared = 0;
-    for seed in 0..count.unwrap_or(CASES) / 10 {
-        let tree = draw(&cases, seed);
-        match run::run(&tree.current()) {
-            Ok(events) => {
-                shared += events
-                    .iter()
-                    .filter(|it| reach::shares_a_commit(it))
-                    .count()
-            }
-            Err(failure) => panic!("the case of seed {seed} fails.\n{}", shrink(tree, failure)),
-        }
-    }
+pub(super) fn group_commits_agree_with_the_reference() {
+    let count = variable("TIKV_MODEL_CASES");
+    let shared = count_shared_commits(0..count.unwrap_or(CASES) / 10);
     assert!(
         count.is_some() || shared >= 50,
         "only {shared} sets share a commit"
     );
 }
 
-#[test]
-fn the_same_seed_repeats_the_same_run() {
-    let cases = cases::cases();
-    for seed in 0..10 {
-        let run = || format!("{:?}", run::run(&draw(&cases, seed).current()));
-        assert_eq!(run(), run(), "seed {seed}");
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_cases_agree_with_the_reference() {
+        run_cases(&cases::cases(), 0..200, |_| {});
+    }
+
+    #[test]
+    fn the_first_range_deletions_agree_with_the_reference() {
+        run_cases(&cases::range_deletions(), 0..20, |_| {});
+    }
+
+    #[test]
+    fn the_first_group_commits_agree_with_the_reference() {
+        assert!(count_shared_commits(0..20) > 0);
+    }
+
+    #[test]
+    fn the_same_seed_repeats_the_same_run() {
+        let cases = cases::cases();
+        for seed in 0..10 {
+            let run = || format!("{:?}", run::run(&draw(&cases, seed).current()));
+            assert_eq!(run(), run(), "seed {seed}");
+        }
     }
 }

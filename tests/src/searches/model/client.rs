@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
-use tikv::{
+use tikv_core::{
     DiskFullPolicy, Error, FairLocking, LockKeys, Result, Savepoint, Scan, ScanForUpdate, Snapshot,
     Timestamp, Transaction, TransactionClient, Update,
 };
 
-use crate::calls::*;
-use crate::convert::{self, bytes_of, committed, key_of, keys_of, rows, values, versions};
+use super::calls::*;
+use super::convert::{self, bytes_of, committed, key_of, keys_of, rows, values, versions};
 
 #[derive(Default)]
 pub(crate) struct Handles {
@@ -20,7 +20,7 @@ pub(crate) struct Handles {
     pub(crate) snapshot: Option<Snapshot>,
     pub(crate) scan: Option<Scan>,
     pub(crate) locking_scan: Option<ScanForUpdate>,
-    token: Option<tikv::CommitToken>,
+    token: Option<tikv_core::CommitToken>,
 }
 
 impl Handles {
@@ -193,9 +193,9 @@ impl Handles {
             return Ok(Reply::Done);
         };
         Ok(Reply::Outcome(match client.settle(token).await? {
-            tikv::Outcome::Committed(ts) => Some(ts.as_u64()),
-            tikv::Outcome::NotCommitted => None,
-            tikv::Outcome::TooOld => panic!("GC does not run"),
+            tikv_core::Outcome::Committed(ts) => Some(ts.as_u64()),
+            tikv_core::Outcome::NotCommitted => None,
+            tikv_core::Outcome::TooOld => panic!("GC does not run"),
         }))
     }
 
@@ -292,14 +292,14 @@ async fn concurrent(client: &TransactionClient, call: &Concurrent) -> Outcome {
     result.map_err(|error| convert::kind_of(&error))
 }
 
-fn pair((key, value): &(Key, Val)) -> (tikv::Key, bytes::Bytes) {
+fn pair((key, value): &(Key, Val)) -> (tikv_core::Key, bytes::Bytes) {
     (key_of(*key), bytes_of(*value))
 }
 
 fn getters(txn: &Transaction) -> Reply {
     let mode = match txn.mode() {
-        tikv::Mode::Pessimistic => Mode::Pessimistic,
-        tikv::Mode::Pipelined => Mode::Pipelined,
+        tikv_core::Mode::Pessimistic => Mode::Pessimistic,
+        tikv_core::Mode::Pipelined => Mode::Pipelined,
         _ => Mode::Optimistic,
     };
     let options = [

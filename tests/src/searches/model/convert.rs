@@ -4,15 +4,15 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tikv::stats::Stats;
-use tikv::{
+use tikv_core::stats::Stats;
+use tikv_core::{
     AssertionLevel, CommitMode, Committed, DiskFullPolicy, Error, KeyRange, KvPair, LockKeys,
     Priority, ReplicaRead, Result, Scan, ScanForUpdate, Snapshot, Timestamp, TraceContext,
     Transaction, TransactionOptions,
 };
 
-use crate::calls::*;
-use crate::cluster::SHORT_WAIT;
+use super::calls::*;
+use super::cluster::SHORT_WAIT;
 
 /// The assertion levels, with the default first.
 const LEVELS: [AssertionLevel; 3] = [
@@ -24,11 +24,11 @@ const LEVELS: [AssertionLevel; 3] = [
 const OTHER_TIMEOUT: Duration = Duration::from_millis(1_200);
 const LABELS: [(&str, &str); 1] = [("zone", "eu-1")];
 
-pub(crate) fn key_of(key: Key) -> tikv::Key {
+pub(crate) fn key_of(key: Key) -> tikv_core::Key {
     vec![key as u8; key_len(key)].into()
 }
 
-pub(crate) fn keys_of(keys: &[Key]) -> Vec<tikv::Key> {
+pub(crate) fn keys_of(keys: &[Key]) -> Vec<tikv_core::Key> {
     keys.iter().copied().map(key_of).collect()
 }
 
@@ -113,7 +113,7 @@ fn hook<T>(accepts: bool) -> impl Fn(T) -> Result<()> {
     }
 }
 
-fn is_sent(key: &tikv::Key) -> bool {
+fn is_sent(key: &tikv_core::Key) -> bool {
     *key != key_of(FILTERED)
 }
 
@@ -135,11 +135,11 @@ fn by_keys(keys: usize) -> ReplicaRead {
     }
 }
 
-fn isolation(level: Isolation) -> tikv::Isolation {
+fn isolation(level: Isolation) -> tikv_core::Isolation {
     match level {
-        Isolation::Snapshot => tikv::Isolation::Snapshot,
-        Isolation::ReadCommitted => tikv::Isolation::ReadCommitted,
-        Isolation::ReadCommittedCheck => tikv::Isolation::ReadCommittedCheck,
+        Isolation::Snapshot => tikv_core::Isolation::Snapshot,
+        Isolation::ReadCommitted => tikv_core::Isolation::ReadCommitted,
+        Isolation::ReadCommittedCheck => tikv_core::Isolation::ReadCommittedCheck,
     }
 }
 
@@ -280,7 +280,7 @@ pub(crate) async fn locked(call: LockKeys) -> Result<Reply> {
 }
 
 pub(crate) fn range(opts: &[ScanOpt]) -> KeyRange {
-    let (mut start, mut end) = (tikv::Key::EMPTY, None);
+    let (mut start, mut end) = (tikv_core::Key::EMPTY, None);
     for opt in opts {
         match *opt {
             ScanOpt::From(key) => start = key_of(key),

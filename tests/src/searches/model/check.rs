@@ -6,9 +6,9 @@
 
 use std::fmt::{Debug, Write as _};
 
-use crate::calls::{Event, Outcome, Records, Settled, Setup};
-use crate::choices::Choices;
-use crate::reference::Model;
+use super::calls::{Event, Outcome, Records, Settled, Setup};
+use super::choices::Choices;
+use super::reference::Model;
 
 /// A case that has failed.
 #[derive(Debug)]
