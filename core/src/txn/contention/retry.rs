@@ -471,7 +471,8 @@ mod tests {
         ] {
             let now = Instant::ZERO;
             let ms = Duration::from_millis;
-            let window = after(call, &vec![loss; count], now).window(First, loss, ms(took_ms), now);
+            let window =
+                after(call, &vec![loss; count], now).backoff_length(First, loss, ms(took_ms), now);
             assert_eq!(
                 window,
                 expected_ms.map(ms),
@@ -503,7 +504,11 @@ mod tests {
             let mut retries = after("wide transact", &[Locked; 3], now);
             for expected in [None, Some(BACKOFF_BASE_MIN), Some(BACKOFF_BASE_MIN)] {
                 retries.note_loss(last, loss, took, now);
-                assert_eq!(retries.window(last, loss, took, now), expected, "{loss:?}");
+                assert_eq!(
+                    retries.backoff_length(last, loss, took, now),
+                    expected,
+                    "{loss:?}"
+                );
             }
         }
     }
