@@ -11,6 +11,8 @@ use crate::driver::contract::Ticket;
 pub enum StepperEvent {
     /// An action that you have polled has ended without your reply: it was cancelled or withdrawn,
     /// or its deadline has passed. Remove it from your tables, and cancel its gRPC call.
+    ///
+    /// If your reply came just too late, you may have removed the ticket already.
     Ended(Ticket),
     /// The wrong server has responded at this [address](crate::driver::Endpoint::address). Resolve
     /// its name again, and open a new connection for the next request. Requests in flight should

@@ -120,7 +120,8 @@ impl<T: 'static> Stepper<T> {
     /// - The stepper [sweeps](super::SlowCallWatch) its requests, so that calls leave a store that
     ///   hangs.
     ///
-    /// The loop must [poll the events](Self::poll_event). The book's page on drivers has one.
+    /// The loop must [poll the events](Self::poll_event). Otherwise they pile up, and
+    /// `poll_timeout` never lets it wait. The book's page on drivers has such a loop.
     ///
     /// ```
     /// use std::sync::Arc;
@@ -192,6 +193,7 @@ impl<T: 'static> Stepper<T> {
     pub fn start(&mut self, call: impl Future<Output = T> + 'static) -> Ticket {
         let ticket = self.queue.ticket_of_call();
         self.tasks.start(ticket, call);
+        self.queue.loop_waker.wake();
         ticket
     }
 
@@ -236,7 +238,7 @@ impl<T: 'static> Stepper<T> {
     /// Returns the next event for the transport, such as the end of an action that it performs.
     ///
     /// A stepper from [`new`](Self::new) records events from the first call of this method, so a
-    /// program that needs none does not have to poll them.
+    /// program that needs none does not have to poll them. To get all, call it before any action.
     pub fn poll_event(&mut self) -> Option<StepperEvent> {
         self.queue.record_events();
         self.run();
@@ -248,7 +250,7 @@ impl<T: 'static> Stepper<T> {
     ///
     /// **Do not send it unless [`handle_connected`](Self::handle_connected) returns `true`.** If
     /// the connection fails, reply with the error as usual. This does nothing if the action has
-    /// ended.
+    /// ended, or if `handle_connected` has already allowed you to send it.
     pub fn handle_connecting(&mut self, action: Ticket) {
         self.queue.set_connecting(action, true);
     }

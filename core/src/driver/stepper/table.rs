@@ -1,14 +1,16 @@
 //! The actions of a stepper, from their start until their reply, deadline or cancellation.
 //!
 //! ```text
-//! Unpolled ── poll_action ──► Sent ── handle_connecting ──► Connecting
-//!                              ▲                                │
-//!                              └─────── handle_connected ───────┘
+//! Unpolled ── poll_action ──► Polled ── handle_connecting ──► Connecting
+//!                               │                                 │
+//!                               └────► Sent ◄── handle_connected ─┘
 //! ```
 //!
-//! An action can end in each state, and can be withdrawn in all but `Sent`.
+//! `handle_connected` also leads from `Polled` to `Sent`. An action can end in each state, and can
+//! be withdrawn only while it is `Unpolled` or `Connecting`.
 //!
-//! It has no lock, and wakes no task: its methods return the responders that have to be completed.
+//! The table has no lock, and wakes no task: its methods return the responders that have to be
+//! completed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -60,9 +62,11 @@ struct PendingAction {
 enum ActionState {
     /// The action is queued, or is a sleep, which the user never sees.
     Unpolled,
+    /// The request may have left the process, unless the user reports that it is connecting.
+    Polled,
     /// The user holds the request back until its connection is open.
     Connecting,
-    /// The request may have left the process.
+    /// The user has been allowed to send the request, so it can never count as unsent again.
     Sent,
 }
 
@@ -98,7 +102,7 @@ impl ActionTable {
     /// Takes the oldest action that the user has not polled yet.
     pub(super) fn next_action(&mut self) -> Option<(Ticket, QueuedAction)> {
         let (_, (key, action)) = self.queued.pop_first()?;
-        self.pending.get_mut(&key)?.state = ActionState::Sent;
+        self.pending.get_mut(&key)?.state = ActionState::Polled;
         Some((key.ticket(), action))
     }
 
@@ -133,7 +137,8 @@ impl ActionTable {
         pending.filter_map(|it| it.responder.watch()).collect()
     }
 
-    /// Sets whether a polled action waits for its connection. Returns `None` if it has ended.
+    /// Sets whether a polled action waits for its connection. Returns `None` if it has ended, or
+    /// can't wait any more.
     pub(super) fn set_connecting(
         &mut self,
         key: TicketKey,
@@ -142,6 +147,7 @@ impl ActionTable {
         let action = self.pending.get_mut(&key)?;
         action.state = match action.state {
             ActionState::Unpolled => return None,
+            ActionState::Sent if is_connecting => return None,
             _ if is_connecting => ActionState::Connecting,
             _ => ActionState::Sent,
         };
@@ -217,7 +223,7 @@ impl ActionTable {
             && key.deadline <= cutoff
         {
             let Some(action) = self.end(key) else { break };
-            let is_sent = action.state == ActionState::Sent;
+            let is_sent = matches!(action.state, ActionState::Polled | ActionState::Sent);
             let reply = action
                 .expected
                 .error_reply(|address| error(address, is_sent));

@@ -382,6 +382,15 @@ fn each_kind_of_work_wakes_a_waiting_loop_once() {
 }
 
 #[test]
+fn a_call_that_starts_before_the_wait_wakes_the_loop() {
+    let (mut stepper, test_loop) = with_loop();
+    assert_eq!(stepper.poll_timeout(), None);
+    test_loop.wake_ups.store(0, Relaxed);
+    start_request(&mut stepper, DEADLINE);
+    assert_eq!(test_loop.wake_ups.load(Relaxed), 1);
+}
+
+#[test]
 fn clients_read_the_clock_while_timers_wait_for_the_loop() {
     let (mut stepper, test_loop) = with_loop();
     let call = start_request(&mut stepper, DEADLINE);
@@ -469,6 +478,18 @@ fn a_request_that_waits_for_its_connection_counts_as_unsent() {
     );
     assert_eq!(stepper.poll_result(), Some((sent_call, timed_out(true))));
     assert!(!stepper.handle_connected(waiting));
+}
+
+#[test]
+fn a_request_that_may_be_sent_never_counts_as_unsent_again() {
+    let (mut stepper, call, action) = with_polled_request();
+    stepper.handle_connecting(action);
+    assert!(stepper.handle_connected(action));
+
+    stepper.handle_connecting(action);
+    assert!(!stepper.driver().withdraw(action));
+    stepper.handle_timeout(DEADLINE).unwrap();
+    assert_eq!(stepper.poll_result(), Some((call, timed_out(true))));
 }
 
 #[test]
