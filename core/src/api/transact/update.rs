@@ -32,7 +32,7 @@ impl Update {
     }
 
     /// The write in the form of a group's queue: `None` for no write, `Some(None)` for a deletion.
-    pub(super) fn into_write(self) -> Option<Option<Value>> {
+    fn into_write(self) -> Option<Option<Value>> {
         match self {
             Update::Put(value) => Some(Some(value)),
             Update::Delete => Some(None),
@@ -254,7 +254,7 @@ async fn update_in_group<E>(
                 if is_committed && matches!(to_commit, Update::Keep) {
                     break Committed::default();
                 }
-                member.decide(to_commit);
+                member.decide(to_commit.into_write());
             }
             MemberStep::Alone => return Ok(GroupOutcome::RunAlone),
             MemberStep::Done(result) => break result?,

@@ -206,19 +206,19 @@ impl LockAttempts {
         locks: Vec<TxnLock>,
         cause: Error,
         mut backoff: Option<BackoffKind>,
-    ) -> Retry {
+    ) -> BatchRetry {
         // Locks that reappear were not removed, although the store reported success.
         if locks == self.cleared {
             backoff = Some(BackoffKind::TxnLockFast);
         }
         self.cleared = locks;
         self.has_noted_lock = false;
-        Retry { cause, backoff }
+        BatchRetry { cause, backoff }
     }
 }
 
 /// The decision to send a blocked request again.
-struct Retry {
+struct BatchRetry {
     /// The blocker, as an error.
     cause: Error,
     /// `None` if the request is sent at once.
@@ -541,7 +541,7 @@ impl Locking<'_> {
         attempts: &mut LockAttempts,
         conflict: Box<WriteConflict>,
         mut backoff: Option<BackoffKind>,
-    ) -> Result<Retry> {
+    ) -> Result<BatchRetry> {
         attempts.write_conflicts += 1;
         let mut progress = self.lock_call.progress.lock();
         progress.newest_commit_ts = progress.newest_commit_ts.max(conflict.conflict_commit_ts);
@@ -556,7 +556,7 @@ impl Locking<'_> {
         if backoff.is_some() && wait.is_over(call.now()) {
             backoff = None;
         }
-        Ok(Retry { cause, backoff })
+        Ok(BatchRetry { cause, backoff })
     }
 
     /// Retries after a lock whose holder is alive. Fails with `cause` if the wait is over.
@@ -565,12 +565,12 @@ impl Locking<'_> {
         cause: Error,
         now: Instant,
         backoff: Option<BackoffKind>,
-    ) -> Result<Retry> {
+    ) -> Result<BatchRetry> {
         let wait = self.lock_call.wait;
         if wait.is_over(now) {
             return Err(cause.after_waiting(wait.waited(now)));
         }
-        Ok(Retry { cause, backoff })
+        Ok(BatchRetry { cause, backoff })
     }
 
     /// Records a blocker if the call's conflicts are checked, and runs the check if it is due.

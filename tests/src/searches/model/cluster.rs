@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::kit::{Record, Wrapper};
 use tikv_core::config::PageSizing;
 use tikv_core::driver::Measure;
 use tikv_core::{ProtocolConfig, TransactionClient, codec};
@@ -13,12 +12,12 @@ use tikv_mock::cluster::mvcc::write_record::WriteKind;
 use tikv_mock::sim::{Latency, SeededRun, Sim, Simulation};
 
 use super::calls::*;
-use super::convert::{key_of, val_of};
+use super::convert::{SHORT_WAIT, key_of, val_of};
+use crate::kit::{Record, Wrapper};
 
 /// The time of a message in one direction.
 pub(crate) const LATENCY: Duration = Duration::from_millis(1);
 pub(crate) const TIMEOUT: Duration = Duration::from_millis(1_500);
-pub(crate) const SHORT_WAIT: Duration = Duration::from_millis(50);
 pub(crate) const LOCK_TTL: Duration = Duration::from_secs(40);
 
 /// A cluster without faults.

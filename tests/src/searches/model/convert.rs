@@ -12,7 +12,8 @@ use tikv_core::{
 };
 
 use super::calls::*;
-use super::cluster::SHORT_WAIT;
+
+pub(crate) const SHORT_WAIT: Duration = Duration::from_millis(50);
 
 /// The assertion levels, with the default first.
 const LEVELS: [AssertionLevel; 3] = [

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use super::task::change_queue;
-use crate::api::transact::Update;
 use crate::api::transaction_client::TransactionClient;
 use crate::backoff::budget;
 use crate::base::{
@@ -181,10 +180,10 @@ impl QueuedCall<'_> {
         })
     }
 
-    /// Reports the decision of the closure.
-    pub(in crate::api::transact) fn decide(&self, decision: Update) {
+    /// Reports the decision of the closure: `None` for no write, `Some(None)` for a deletion.
+    pub(in crate::api::transact) fn decide(&self, write: Option<Option<Value>>) {
         let now = self.io.now();
-        self.with_queue(|queue| queue.decide(self.id, decision.into_write(), now));
+        self.with_queue(|queue| queue.decide(self.id, write, now));
     }
 
     /// Adds its cause to a timeout. Returns other errors unchanged.
