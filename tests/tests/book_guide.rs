@@ -1,5 +1,7 @@
 //! The programs of the guide, each run against the simulated cluster.
 
+use std::collections::BTreeSet;
+
 use tikv::Key;
 use tikv_mock::server::GrpcCluster;
 use tikv_mock::{Cluster, Failure};
@@ -99,7 +101,6 @@ async fn a_closure_changes_a_variable() -> Result<()> {
     Ok(())
 }
 
-// ANCHOR: wrapper
 async fn logged<T, F>(client: &TransactionClient, body: impl FnMut(Transaction) -> F) -> Result<T>
 where
     F: Future<Output = Result<T>>,
@@ -107,7 +108,6 @@ where
     let result = client.transact(body).await;
     result.inspect_err(|error| eprintln!("the transaction failed: {error}"))
 }
-// ANCHOR_END: wrapper
 
 #[tokio::test]
 async fn a_closure_ends_in_ok_and_a_wrapper_can_be_spawned() -> Result<()> {
@@ -121,6 +121,30 @@ async fn a_closure_ends_in_ok_and_a_wrapper_can_be_spawned() -> Result<()> {
     // ANCHOR_END: unit
     let read = async move { logged(&client, async |txn| txn.get("stock/7").await).await };
     assert_eq!(tokio::spawn(read).await.unwrap()?.unwrap(), "41");
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_updates_share_commits() -> Result<()> {
+    let client = Cluster::start().client().await?;
+    // ANCHOR: group_commit
+    let client = client.with_group_commit();
+    // In a service, each request handler would make one of these calls.
+    let visits = (0..100).map(|_| {
+        client.update("visits", |old| {
+            let old = old.unwrap_or_default();
+            let count: u64 = String::from_utf8_lossy(&old).parse().unwrap_or(0);
+            tikv::Update::put((count + 1).to_string())
+        })
+    });
+    let updates = futures_util::future::try_join_all(visits).await?;
+    assert_eq!(client.get("visits").await?, Some("100".into()));
+    // ANCHOR_END: group_commit
+    let values = BTreeSet::from_iter(updates.iter().map(|update| &update.value));
+    assert_eq!(values.len(), 100);
+    let commits = BTreeSet::from_iter(updates.iter().map(|update| update.committed.commit_ts));
+    assert!(!commits.contains(&None));
+    assert!(commits.len() < 10, "{} commits", commits.len());
     Ok(())
 }
 
