@@ -237,6 +237,14 @@ impl WatchPosition for SafePointsPosition {
             .map(|value| parse_safe_point(&value).ok_or_else(invalid))
             .collect()
     }
+
+    fn skip_compacted<'a>(
+        &'a mut self,
+        pd: &'a Arc<PdClient>,
+        call: &'a mut Call<'_>,
+    ) -> BoxFuture<'a, Result<bool>> {
+        self.0.skip_compacted(pd, call)
+    }
 }
 
 fn parse_safe_point(value: &[u8]) -> Option<SafePointChange> {

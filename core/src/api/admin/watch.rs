@@ -45,10 +45,10 @@ const LABEL: &str = "watch";
 /// [`Error::Compacted`].
 ///
 /// A watch resumes at its last change, which may be older than PD's history (by default one hour).
-/// A watch of metadata or configuration then continues if its range has at most 10,000 entries, and
-/// none has changed. **If a key was both created and deleted while the watch had no connection, and
-/// PD has compacted those changes too, the watch misses the key.** In all other cases, it ends with
-/// `Compacted`.
+/// A watch of metadata, configuration or safe points then continues if its range has at most 10,000
+/// entries, and none has changed. **If a key was both created and deleted while the watch had no
+/// connection, and PD has compacted those changes too, the watch misses the key.** In all other
+/// cases, it ends with `Compacted`.
 #[must_use = "a watch does nothing unless it is polled"]
 pub struct Watch<T>(Mutex<BoxStream<'static, Result<Vec<T>>>>);
 

@@ -354,20 +354,25 @@ async fn the_cluster_in_process_serves_a_watch_of_the_global_configuration() -> 
     Ok(())
 }
 
+/// Writes the entry in which PD 8.5 keeps the safe point of keyspace 3.
+async fn put_safe_point(sim: &Sim, pd: &Pd, safe_point: u64) -> Result<()> {
+    let cluster = sim.with_cluster(|cluster, _| cluster.config().cluster_id);
+    let request = PutRequest {
+        key: format!("/pd/{cluster}/keyspaces/gc_safe_point/00000003").into(),
+        value: format!(r#"{{"keyspace_id":3,"safe_point":{safe_point}}}"#).into(),
+        ..Default::default()
+    };
+    pd.send(request).await.map(drop)
+}
+
 /// `WatchGCSafePointV2` crashes a member of PD that is starting.
 #[test]
 fn safe_points_are_watched_in_the_metadata_of_pd() {
     crate::calm(&[]).server_version("8.5.7").run(async |sim| {
         let pd = sim.client().await?.pd();
         let mut watch = pd.watch_gc_safe_points(None).await?;
-        let cluster = sim.with_cluster(|cluster, _| cluster.config().cluster_id);
-        for at in [7, 7, 9] {
-            let put = tikv_proto::meta_storagepb::PutRequest {
-                key: format!("/pd/{cluster}/keyspaces/gc_safe_point/00000003").into(),
-                value: format!(r#"{{"keyspace_id":3,"safe_point":{at}}}"#).into(),
-                ..Default::default()
-            };
-            pd.send(put).await?;
+        for safe_point in [7, 7, 9] {
+            put_safe_point(&sim, &pd, safe_point).await?;
         }
         let mut changes = Vec::new();
         while changes.len() < 2 {
@@ -377,4 +382,36 @@ fn safe_points_are_watched_in_the_metadata_of_pd() {
         assert_eq!(changes, [(3, 7), (3, 9)]);
         Ok(())
     });
+}
+
+#[test]
+fn a_watch_of_safe_points_resumes_after_compaction_only_if_none_has_changed() {
+    for has_changed in [false, true] {
+        calm(&[]).server_version("8.5.7").run(async |sim| {
+            let pd = sim.client().await?.pd();
+            put_safe_point(&sim, &pd, 7).await?;
+            let mut watch = pd.watch_gc_safe_points(None).await?;
+            assert_eq!(sim.within(SECOND, watch.try_next()).await, None);
+
+            let outage = sim.cluster().stop_pd();
+            assert_eq!(sim.within(SECOND / 10, watch.try_next()).await, None);
+            drop(outage);
+            if has_changed {
+                put_safe_point(&sim, &pd, 8).await?;
+            }
+            compact(&sim, &pd).await?;
+
+            let next = sim.within(5 * SECOND, watch.try_next()).await;
+            if has_changed {
+                let is_compacted = matches!(next, Some(Err(Error::Compacted { .. })));
+                assert!(is_compacted, "{next:?}");
+            } else {
+                assert_eq!(next, None);
+                put_safe_point(&sim, &pd, 9).await?;
+                let changes = watch.try_next().await?.unwrap();
+                assert_eq!(changes[0].safe_point.as_u64(), 9);
+            }
+            Ok(())
+        });
+    }
 }
