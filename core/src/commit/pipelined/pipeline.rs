@@ -328,6 +328,9 @@ impl Pipeline {
         if progress.primary.is_some() && !progress.has_ended {
             lock.is_locked = true;
             let cluster = self.cluster.clone();
+            // The heartbeats of a long flush have extended the lock since `due`, so its expiry must
+            // not be counted from there.
+            let due = due.max(io.now());
             let heartbeats = Heartbeats::start(io, call_options.clone(), cluster, lock, due);
             progress.heartbeats = Some(heartbeats);
         }

@@ -231,8 +231,8 @@ impl Heartbeats {
         due: Instant,
     ) -> Self {
         let (task, registration) = AbortHandle::new_pair();
-        // If the first one is overdue, it still gets its margin: the heartbeats of a long flush
-        // have extended the lock in the meantime.
+        // A lock that was just granted after a long wait does not count as expired before its first
+        // heartbeat has had time to extend it.
         let expires = due.max(io.now()) + lock.margin;
         let state = Arc::new(LockState {
             is_lost: AtomicBool::new(false),

@@ -211,6 +211,25 @@ fn one_lost_heartbeat_does_not_end_an_open_transaction() {
 }
 
 #[test]
+fn one_lost_heartbeat_after_a_long_first_flush_does_not_end_the_transaction() {
+    calm(&["m"]).run(async |sim| {
+        let client = client_with(&sim, |config| config.txn.lock_ttl = 4 * SECOND).await?;
+        let txn = client.begin_with(TransactionOptions::pipelined()).await?;
+        txn.batch_put([("a", "1"), ("z", "1")]).await?;
+        sim.cluster().fail_next("z", Failure::Delay(5 * SECOND));
+        txn.flush().await?;
+        fail_once(&sim, "TxnHeartBeat", Failure::Delay(HOUR));
+        sim.sleep(10 * SECOND).await;
+
+        let other = client.begin_pessimistic().await?;
+        let locked = other.lock_keys(["a"]).no_wait().await;
+        assert!(matches!(locked, Err(Error::Locked(_))), "{locked:?}");
+        txn.commit().await?;
+        Ok(())
+    });
+}
+
+#[test]
 fn one_lost_heartbeat_does_not_end_a_slow_commit() {
     calm(&["m"]).run(async |sim| {
         let client = client_with(&sim, |_| {}).await?;
