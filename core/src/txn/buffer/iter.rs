@@ -84,7 +84,7 @@ impl MemBuffer {
             }
             View::Before(snapshot) => Some(self.check_snapshot(&snapshot)?),
         };
-        if cursor.finished {
+        if cursor.is_finished() {
             return Ok(Vec::new());
         }
 
@@ -97,7 +97,7 @@ impl MemBuffer {
                 Direction::Reverse => ids.next_back(),
             };
             let Some(id) = id else {
-                cursor.finished = true;
+                cursor.rest = KeyRange::empty();
                 return Ok(page);
             };
             let head = match position {
@@ -321,7 +321,6 @@ pub struct Cursor {
     rest: KeyRange,
     direction: Direction,
     view: View,
-    finished: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -334,7 +333,6 @@ enum View {
 impl Cursor {
     fn new(rest: KeyRange, direction: Direction, view: View) -> Self {
         Cursor {
-            finished: rest.is_empty(),
             rest,
             direction,
             view,
@@ -343,7 +341,7 @@ impl Cursor {
 
     /// Whether the scan has reached its end.
     pub fn is_finished(&self) -> bool {
-        self.finished
+        self.rest.is_empty()
     }
 
     /// The direction of the scan.
@@ -351,7 +349,7 @@ impl Cursor {
         self.direction
     }
 
-    /// The range that has not been scanned yet.
+    /// The range that has not been scanned yet. It is empty once the scan has reached its end.
     pub fn rest(&self) -> &KeyRange {
         &self.rest
     }
@@ -361,6 +359,5 @@ impl Cursor {
             Direction::Forward => KeyRange::new(Key::from(key).next(), self.rest.end().cloned()),
             Direction::Reverse => KeyRange::new(self.rest.start(), Some(key.into())),
         };
-        self.finished = self.rest.is_empty();
     }
 }

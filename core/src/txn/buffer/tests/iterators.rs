@@ -157,3 +157,15 @@ fn keys_that_are_prefixes_of_others_are_found_and_sorted() {
         [[1, 1]]
     );
 }
+
+#[test]
+fn a_cursor_has_no_rest_after_a_last_page_that_is_not_full() {
+    let buffer = filled(3);
+    for direction in [Direction::Forward, Direction::Reverse] {
+        let mut cursor = buffer.cursor(.., direction);
+        assert_eq!(buffer.next_writes(&mut cursor, 2).unwrap().len(), 2);
+        assert_eq!(buffer.iter(cursor.rest().clone()).count(), 1);
+        assert_eq!(buffer.next_writes(&mut cursor, 2).unwrap().len(), 1);
+        assert!(cursor.rest().is_empty());
+    }
+}

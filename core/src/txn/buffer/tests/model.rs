@@ -301,6 +301,7 @@ fn drain(buffer: &MemBuffer, mut cursor: Cursor, size: usize) -> Vec<Pair> {
     while !cursor.is_finished() {
         let page = buffer.page(&mut cursor, size).unwrap();
         assert!(page.len() == size || cursor.is_finished());
+        assert!(!page.iter().any(|write| cursor.rest().contains(&write.key)));
         all.extend(pairs(page));
     }
     all
