@@ -483,6 +483,20 @@ fn the_example_of_the_readme_is_the_compiled_one() {
 }
 
 #[test]
+fn the_readme_and_the_introduction_have_the_same_comparison() {
+    let comparison = |path: &str| -> Vec<String> {
+        let text = read(path);
+        let lines = text.lines();
+        let table = lines.skip_while(|line| !line.starts_with("| | this client |"));
+        let rows = table.take_while(|line| line.starts_with('|'));
+        rows.map(str::to_owned).collect()
+    };
+    let in_readme = comparison("README.md");
+    assert!(in_readme.len() > 2, "README.md has no comparison");
+    assert_eq!(in_readme, comparison("docs/src/introduction.md"));
+}
+
+#[test]
 fn every_admin_command_and_flag_is_in_its_chapter() {
     let chapter = read("docs/src/mock-server.md");
     let verbs = read("io-mock/src/server/admin/command.rs");

@@ -173,7 +173,6 @@ async fn seats_are_booked_when_a_port_closes() -> Result<(), Box<dyn std::error:
     Ok(())
 }
 
-// ANCHOR: runtime
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -205,9 +204,7 @@ fn a_seat_is_free_after_an_hour() {
         Ok(())
     });
 }
-// ANCHOR_END: runtime
 
-// ANCHOR: options
 #[test]
 fn a_failed_booking_can_be_repeated() {
     use tikv_mock::{Fault, Faults, Simulation};
@@ -223,7 +220,6 @@ fn a_failed_booking_can_be_repeated() {
         Ok(())
     });
 }
-// ANCHOR_END: options
 
 // ANCHOR: process
 #[test]

@@ -307,7 +307,7 @@ impl Sim {
         self.shared.lock().protocol_checks.report(violation);
     }
 
-    /// Starts the faults. The seed selects them and their duration.
+    /// Starts the faults. The seed selects them and their duration. They start only once in a run.
     pub fn start_faults(&self) {
         self.shared.lock().start_faults();
         if let Some(real) = self.on_real_cluster() {

@@ -54,42 +54,12 @@ async fn address_map() -> Result<()> {
     Ok(())
 }
 
-async fn connector() -> Result<()> {
-    use tikv::Connector;
-    use tokio::io::AsyncWriteExt;
-
-    // ANCHOR: connector
-    let connector = Connector::new(|target| async move {
-        // This gateway reads the destination from the first line.
-        let mut stream = target.connect_tcp("gateway:7000").await?;
-        let line = format!("{}\n", target.address());
-        stream.write_all(line.as_bytes()).await?;
-        Ok(stream)
-    })
-    .with_headers(|headers| headers.insert("x-tenant", "shop"));
-    let config = Config::default().with_connector(connector);
-    let client = config.connect("pd0:2379").await?;
-    // ANCHOR_END: connector
-    Ok(())
-}
-
 async fn requests(client: TransactionClient) -> Result<()> {
     // ANCHOR: group
     let group = tikv::pd::ResourceGroup::new("reports", 500); // Request units per second.
     client.pd().put_resource_group(group).await?;
     let reports = client.with_resource_group("reports");
     // ANCHOR_END: group
-
-    // ANCHOR: send
-    use tikv::request::proto::kvrpcpb::MvccGetByKeyRequest;
-
-    let request = MvccGetByKeyRequest {
-        key: "user/7".into(),
-        ..Default::default()
-    };
-    let reply = client.send(request).to_key("user/7").await?;
-    println!("store {} has {:?}", reply.store, reply.message.info);
-    // ANCHOR_END: send
     Ok(())
 }
 

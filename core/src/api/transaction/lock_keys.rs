@@ -62,7 +62,8 @@ use crate::txn::pessimistic::{LockOptions, LockedKey};
 /// - [`Error::Deadlock`]: the lock holder waits for this transaction; the error contains the cycle.
 ///   One of the transactions must restart, unless the [call is
 ///   retryable](crate::error::Deadlock::is_call_retryable). TiKV detects only cycles of pessimistic
-///   transactions: in a cycle with a committing optimistic one, the wait ends at its timeout;
+///   transactions. In a cycle with an optimistic commit of this library, that commit normally
+///   removes its locks. Otherwise the wait ends when a lock expires, or at its timeout;
 /// - [`Error::WriteConflict`]: a key is newer than [`for_update_ts`](Self::for_update_ts), or was
 ///   written repeatedly for as long as this call may wait;
 /// - [`Error::KeyExists`]: a key that was inserted through the buffer has a value;

@@ -2,8 +2,6 @@
 //!
 //! This module knows no leaders, requests or clock. A command passes a
 //! [`TxnContext`](write_batch::TxnContext) and gets the changes back. The caller applies them.
-//!
-//! [`Work`]: write_batch::TxnContext
 
 pub mod check_txn_status;
 pub mod commit_rollback;

@@ -2,7 +2,7 @@
 //!
 //! A leader serves a stale read above its safe timestamp without raising `max_ts`, so a later async
 //! commit can end up below the read. A client avoids that by sending an ordinary read to the
-//! leader, which it can only do if it knows the leader. See "Isolation" in
+//! leader, which it can only do if it knows the leader. See "Options that weaken isolation" in
 //! `docs/src/locking.md`.
 
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! The bounds for calls beside a sick server, as "During and after faults" in the book has them.
+//! The bounds for calls beside a sick server, as "After faults" in the book has them.
 //!
 //! A call is *affected* if it fails, or takes much longer than the calls of a new client. A client
 //! can know of a sickness only from an affected call. So a bound counts from the move of the

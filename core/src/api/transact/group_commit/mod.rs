@@ -28,8 +28,8 @@ impl TransactionClient {
     /// Each call stays linearizable and durable, and has its own timeout and errors. But the calls
     /// of a group share a commit timestamp and a [token](crate::CommitToken), and **snapshots and
     /// change feeds see only the last value that a group has written to a key**. The closure of
-    /// `update` may get a value that is not committed yet. It runs again if that commit fails or is
-    /// stuck.
+    /// `update` may get a value that is not committed yet. It runs again if that commit fails, or
+    /// is delayed by a lock or an error of the store.
     ///
     /// Clones share their groups if all their options but the timeout are equal. Calls whose
     /// retries are limited always run alone. The page "Group commit" of the book has the whole
