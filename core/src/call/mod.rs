@@ -75,9 +75,10 @@ pub(crate) struct Call<'a> {
     /// The part of a transaction to which the statistics attribute its requests and backoffs.
     stage: Option<TxnStage>,
     decoding: Decoding,
-    /// The end of the last request, or the start of the call.
+    /// The end of the last request that had a single response, or the start of the call.
     ended_at: Instant,
-    /// The store that got the last request; `None` for PD, or before the first request.
+    /// The store that got the last request; `None` for PD, or before the first request. Requests
+    /// for timestamps do not change it.
     last_store: Option<u64>,
     /// The limit on the rows of each scan or batch get request.
     pub(crate) row_limit: RowLimit,
@@ -278,7 +279,7 @@ impl<'a> Call<'a> {
 
     /// As [`send`](Self::send). If the request waits for its connection or is overdue, `reroute`
     /// looks for a better route meanwhile.
-    #[expect(clippy::manual_async_fn, reason = "it would keep the request twice")]
+    #[expect(clippy::manual_async_fn, reason = "its future would store `rpc` twice")]
     pub(crate) fn send_or_reroute(
         &mut self,
         mut rpc: Rpc<'_>,
@@ -402,6 +403,7 @@ impl<'a> Call<'a> {
         // The request is sent directly if there is no member to forward it, or if the driver can't
         // forward. Such a driver drops the responder, so there is no reply.
         if !matches!(reply, Some(Reply::Timestamp(_))) {
+            // Dropped before the await, so that the future does not store it.
             drop(reply);
             let sending = self.watched(Action::Timestamp(request));
             reply = sending.rerouted_by(reroute).await;

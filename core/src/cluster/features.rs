@@ -65,6 +65,7 @@ impl StoreMonitor {
     ) -> BoxFuture<'a, Result<()>> {
         boxed(async move {
             let mut call = call.step(budget::LOCATE_MS);
+            // Only a list that was requested after this time can justify a refusal.
             let began = call.now();
             if self.table.is_outdated() {
                 self.renew_list(&call).await?;
@@ -98,6 +99,7 @@ impl StoreMonitor {
             .join(call.io(), "renew_stores", (), async move |io| {
                 let limit = Some(io.now() + BRIEF_PD_TIMEOUT);
                 let _ = until(&io, limit, Why::Response, stores.list_once(&io)).await;
+                // After a successful list, this does nothing.
                 stores.table.accept_outdated();
             });
         let renewed = call.wait(Why::Response, renewal).await;
@@ -113,8 +115,8 @@ impl StoreMonitor {
             let mut call = Call::new(&io, &stores.call_options, budget::UNLIMITED);
             let requested_at = io.now();
             let listed = stores.pd.stores_once(&mut call).await?;
-            let missing = stores.table.update(&listed);
-            stores.resolve(&io, missing).await;
+            let unlisted_ids = stores.table.update(&listed);
+            stores.resolve(&io, unlisted_ids).await;
             Ok(requested_at)
         });
         list.await?

@@ -85,10 +85,11 @@ impl Interruption {
     }
 }
 
-/// The time without another `region_not_found` after which progress resets their count. A
-/// store sends that error for other causes too.
+/// Progress resets the count of `region_not_found` errors only if none has occurred for this long.
+/// A store sends that error for other causes too.
 const NOT_FOUND_TTL: Duration = Duration::from_secs(30);
-/// The number of `region_not_found` errors that indicate writes of keys that begin with `r`.
+/// The number of `region_not_found` errors that indicate writes of keys that begin with `r`. A
+/// store treats such a key as a raw key of API v2, and can end the registration with that error.
 const NOT_FOUND_BEFORE_SPLIT: u32 = 3;
 
 /// The number of `region_not_found` errors for one region and epoch, and the time of the last.
@@ -112,10 +113,14 @@ impl NotFoundCount {
             self.region = leader.region;
             self.count = 0;
         }
-        self.count = (self.count + 1) % NOT_FOUND_BEFORE_SPLIT;
+        self.count += 1;
         self.last_at = now;
+        if self.count < NOT_FOUND_BEFORE_SPLIT {
+            return Ok(false);
+        }
+        self.count = 0;
 
-        let must_split = self.count == 0 && scope.overlaps_raw_prefix(&leader.range);
+        let must_split = scope.overlaps_raw_prefix(&leader.range);
         if must_split && !scope.may_split {
             return Err(Error::invalid_argument(format!(
                 "writes of keys that begin with `r` keep ending the change feed of region {}; \
@@ -160,7 +165,8 @@ pub(super) fn judge_error_event(
             got: mismatch.current,
             from: leader.endpoint.address().clone(),
         });
-    } else if duplicate_request.is_some() || compatibility.is_some() {
+    }
+    if duplicate_request.is_some() || compatibility.is_some() {
         let name = if duplicate_request.is_some() {
             "duplicate_request"
         } else {

@@ -32,8 +32,8 @@ pub(crate) enum KeyFailure {
     },
     /// The lock on the checked key names another key as its primary.
     PrimaryMismatch {
-        /// It is a shared lock. TiKV has not looked for the transaction then, which may be another
-        /// one.
+        /// Whether the lock is shared. If so, TiKV has not checked whether it belongs to this
+        /// transaction.
         is_shared: bool,
     },
     /// A transaction was not found, and the request did not allow a rollback record.
@@ -130,7 +130,9 @@ fn decode_mvcc_key(stored: &[u8]) -> Option<Key> {
     let (encoded, _timestamp) = stored.split_last_chunk::<TIMESTAMP_BYTES>()?;
     // The first group is short if a keyspace prefix was removed from the response.
     let removed = encoded.len().next_multiple_of(ENCODED_GROUP_BYTES) - encoded.len();
-    let decoded = codec::decode(&[&vec![0; removed], encoded].concat()).ok()?;
+    let mut padded = vec![0; removed];
+    padded.extend_from_slice(encoded);
+    let decoded = codec::decode(&padded).ok()?;
     decoded.get(removed..).map(Key::from)
 }
 
@@ -222,8 +224,8 @@ fn conflict_reason(reason: Reason) -> ConflictReason {
 /// The error for writing or exclusively locking a key that is locked in share mode.
 pub(crate) fn lock_upgrade_error(key: &Key) -> Error {
     Error::invalid_argument(format!(
-        "key {key} is locked in share mode, so that a pessimistic transaction can read it but not write it: upgrading \
-         a shared lock to an exclusive lock is not supported"
+        "key {key} is locked in share mode, so that a pessimistic transaction can read it but \
+         not write it: upgrading a shared lock to an exclusive lock is not supported"
     ))
 }
 

@@ -1,4 +1,5 @@
-//! Recognizes a connection to the wrong store in calls that never get `StoreNotMatch`.
+//! Recognizes a connection to the wrong store from health checks and change feeds, which never get
+//! `StoreNotMatch`.
 
 use tikv_proto::cdcpb::{self, event::Event};
 
@@ -12,12 +13,12 @@ impl Response {
     /// client itself ends the stream of a change feed that gets only errors.
     pub fn suggests_wrong_store(&self, store: Option<u64>) -> bool {
         match self {
-            // A store that is down gets only health checks, and its name may lead to its
-            // successor by now.
+            // A store that is marked as down gets only health checks. Its host name may now resolve
+            // to a new server, while this connection still goes to the old one.
             Response::HealthCheck(health) => health.status() != ServingStatus::Serving,
             Response::ChangeData(message) => {
                 message.events.iter().any(|event| match &event.event {
-                    Some(Event::Error(error)) => is_suspected_by_feed(error, store),
+                    Some(Event::Error(error)) => suggests_other_server(error, store),
                     Some(Event::Entries(_)) | None => false,
                 })
             }
@@ -27,7 +28,7 @@ impl Response {
 }
 
 /// Whether a change feed's error suggests that another server than `store` has sent it.
-fn is_suspected_by_feed(error: &cdcpb::Error, store: Option<u64>) -> bool {
+fn suggests_other_server(error: &cdcpb::Error, store: Option<u64>) -> bool {
     match &error.not_leader {
         // If the error names another leader, the client's cache was only out of date.
         Some(hint) => hint
@@ -70,7 +71,11 @@ mod tests {
             (error!(epoch_not_match: Default::default()), false),
             (error!(server_is_busy: Default::default()), false),
         ] {
-            assert_eq!(is_suspected_by_feed(&error, Some(1)), expected, "{error:?}");
+            assert_eq!(
+                suggests_other_server(&error, Some(1)),
+                expected,
+                "{error:?}"
+            );
         }
     }
 }

@@ -31,7 +31,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// The most calls on a connection. Calls beyond a store's `server.grpc-concurrent-stream`, by
 /// default 1,024, would wait until others end. Proxies often allow only 100.
 const CALLS_MAX: u64 = 90;
-/// The interval of empty messages while a large one arrives.
+/// The interval of empty messages while a large one arrives. Without them, a change feed would take
+/// the slow message for silence.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Hands `first` to a connection before the deadline, and returns the responses without waiting for
@@ -46,33 +47,16 @@ pub(crate) async fn open(
         Ok(connected) => connected?,
         Err(_) => return Err(channel.unsent_error()),
     };
-    let mut headers = channel.dialer().metadata(&connection, first.path, None)?;
-    for (name, value) in first.metadata {
-        headers.insert(*name, MetadataValue::from_static(value));
-    }
-
-    // hyper resets a stream only when both of its halves are gone. So the requests end when the
-    // responses are dropped, and `cancel` with them.
-    let (cancel, cancelled) = oneshot::channel::<()>();
-    let requests = stream::iter([first.body]).chain(more);
-    let requests = requests.take_until(cancelled);
-    let mut request = tonic::Request::from_parts(headers, Default::default(), requests);
-    let arrived = DataArrived::default();
-    request.extensions_mut().insert(arrived.clone());
+    let path = PathAndQuery::from_static(first.path);
+    let (request, mut guard) = build_request(&channel, &connection, first, more)?;
 
     let mut grpc = channel.dialer().store_client(&connection);
-    let path = PathAndQuery::from_static(first.path);
     let call = async move {
         grpc.streaming(request, path, RawCodec::<Bytes>::new())
             .await
     };
-    let mut guard = DuplexGuard {
-        _cancel: cancel,
-        arrived,
-        last_message_at: Instant::now(),
-    };
     let mut call = Box::pin(maybe_done(catch_panic(call)));
-    // The first poll queues the request.
+    // The first poll queues the request. The caller may not poll the responses for a while.
     poll_immediate(call.as_mut()).await;
 
     let responses = async move {
@@ -80,7 +64,10 @@ pub(crate) async fn open(
         let address = channel.address().clone();
         let failed = move |status| status::call_failed(&address, &status);
         match call.as_mut().take_output() {
-            Some(Ok(opened)) => Ok(opened.map_err(&failed)?.into_inner().map_err(failed)),
+            Some(Ok(opened)) => {
+                let response = opened.map_err(&failed)?;
+                Ok(response.into_inner().map_err(failed))
+            }
             Some(Err(panic)) => Err(status::broken(channel.address(), panic)),
             None => Err(TransportError::Closed { sent: true }),
         }
@@ -89,6 +76,41 @@ pub(crate) async fn open(
     Ok(stream::poll_fn(move |cx| {
         guard.report_progress(responses.poll_next_unpin(cx))
     }))
+}
+
+/// Builds the request of a call. Its messages end when the guard is dropped.
+fn build_request<S: Stream<Item = Bytes>>(
+    channel: &UnaryChannel,
+    connection: &Connection,
+    first: UnaryRequest,
+    more: S,
+) -> Result<
+    (
+        tonic::Request<impl Stream<Item = Bytes> + use<S>>,
+        DuplexGuard,
+    ),
+    TransportError,
+> {
+    let mut headers = channel.dialer().metadata(connection, first.path, None)?;
+    for (name, value) in first.metadata {
+        headers.insert(*name, MetadataValue::from_static(value));
+    }
+
+    // hyper resets a stream only when both of its halves are gone. So the requests end when the
+    // responses are dropped, and `cancel` with them.
+    let (cancel, cancelled) = oneshot::channel::<()>();
+    let messages = stream::iter([first.body]).chain(more);
+    let messages = messages.take_until(cancelled);
+    let mut request = tonic::Request::from_parts(headers, Default::default(), messages);
+    let arrived = DataArrived::default();
+    request.extensions_mut().insert(arrived.clone());
+
+    let guard = DuplexGuard {
+        _cancel: cancel,
+        arrived,
+        last_message_at: Instant::now(),
+    };
+    Ok((request, guard))
 }
 
 /// Returns the channel's connection, after replacing one that is silent or has too many calls.

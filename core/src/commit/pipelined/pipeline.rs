@@ -10,7 +10,7 @@ use futures_util::future::{BoxFuture, join, select};
 use tikv_proto::kvrpcpb::{self, Op};
 
 use super::flush::Flush;
-use super::plan::{Next, PipelineOptions, next};
+use super::plan::{self, Next, PipelineOptions};
 use super::progress::{FlushProgress, LocalRead, WriteTotals, unless_rolled_back};
 use crate::backoff::budget;
 use crate::base::{
@@ -41,6 +41,8 @@ use crate::txn::snapshot::ValueCache;
 use crate::txn::unattended::{self, Abandoned};
 
 /// The flushed writes of one transaction.
+///
+/// A function that needs both `progress` and `buffer` locks them in this order.
 pub(crate) struct Pipeline {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) resolver: Arc<LockResolver>,
@@ -150,13 +152,15 @@ impl Pipeline {
                 let mut progress = self.progress.lock();
                 progress.check_open()?;
                 let mut buffer = self.buffer.lock();
+                // Writes that may still be undone cannot be flushed.
+                if buffer.stage_depth() > 0 {
+                    return Ok(());
+                }
                 let is_flushing = progress.flushing.is_some();
                 let config = &call_options.config.txn;
                 let keys = buffer.len();
                 let bytes = buffer.used();
-                match next(config, keys, bytes, is_flushing) {
-                    // Writes that may still be undone cannot be flushed.
-                    _ if buffer.stage_depth() > 0 => return Ok(()),
+                match plan::next(config, keys, bytes, is_flushing) {
                     Next::Write => return Ok(()),
                     Next::Flush => Some(self.begin_flush(&mut progress, &mut buffer)?),
                     Next::Wait => None,
@@ -545,6 +549,8 @@ impl Pipeline {
 
         self.abandoned.set();
         let pipeline = self.clone();
+        // Taken before the task runs, so that `close` and a wait for the removal see it at once,
+        // and so that it directly follows the running flush.
         let running = self.cluster.background.enter();
         let permit = self.flush_lock.enter();
         let pending = self.removals.begin();
@@ -661,6 +667,7 @@ impl RunningFlush {
             .flushes
             .await_until(call_options.deadline(io.began()));
         io.spawn("flush", move |io| async move {
+            // The task owns the whole value, including its permit, until the `drop` below.
             let mut this = self;
             let pipeline = this.pipeline.clone();
             let writes = this.writes.clone();

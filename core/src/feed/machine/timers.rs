@@ -14,12 +14,13 @@ use crate::feed::verdict::{FeedCause, Interruption};
 pub(in crate::feed) const TICK: Duration = Duration::from_secs(1);
 /// The time without a resolved timestamp after which a piece is located again. A leader without a
 /// quorum sends neither resolved timestamps nor an error. An overloaded store is silent too, and a
-/// new scan only adds to its load. So from the third scan on, the time doubles up to 80 s.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// new scan only adds to its load. So the time doubles with each wasted scan after the first, up to
+/// 80 s.
+const FIRST_SILENCE_LIMIT: Duration = Duration::from_secs(10);
 const SILENCE_DOUBLINGS_MAX: u32 = 3;
 /// The time without a row after which a scan is given up. A scan may be waiting for the scans of
 /// other subscribers. The time doubles whenever scans are given up, up to 32 minutes.
-const SCAN_SILENCE_MAX: Duration = Duration::from_secs(60);
+const FIRST_SCAN_SILENCE_LIMIT: Duration = Duration::from_secs(60);
 const SCAN_SILENCE_DOUBLINGS_MAX: u32 = 5;
 
 /// A piece whose registration has been silent for too long.
@@ -30,7 +31,7 @@ struct SilentPiece {
 }
 
 impl FeedMachine {
-    /// Takes the activity of the stream to a store, before each tick.
+    /// Records the activity of the stream to a store. Call it before each tick.
     pub(in crate::feed) fn on_activity(&mut self, store: u64, activity: StreamActivity) {
         if let Some(stream) = self.streams.get_mut(&store) {
             stream.is_resolving = activity.resolved_at > stream.activity.resolved_at;
@@ -50,6 +51,7 @@ impl FeedMachine {
             // The streams are not read, so they would seem silent.
             self.on_backpressure_tick();
         } else {
+            self.count_omitted_time();
             self.check_silence();
         }
         self.check_stalls();
@@ -84,7 +86,9 @@ impl FeedMachine {
         }
     }
 
-    fn check_silence(&mut self) {
+    /// Adds a tick to the silence of each registration whose stream has received resolved
+    /// timestamps in that tick. A registration resets this time when it gets one itself.
+    fn count_omitted_time(&mut self) {
         for registration in self
             .pieces
             .iter_mut()
@@ -95,7 +99,9 @@ impl FeedMachine {
                 registration.omitted_for += TICK;
             }
         }
+    }
 
+    fn check_silence(&mut self) {
         let silent = Vec::from_iter(self.pieces.iter().filter_map(|it| self.silence_of(it)));
         if silent.iter().any(|piece| piece.is_scanning) {
             self.slow_scans += 1;
@@ -118,7 +124,7 @@ impl FeedMachine {
         let (silence, limit) = if is_scanning {
             let silence = stream.scan_silence(self.now);
             let doublings = self.slow_scans.min(SCAN_SILENCE_DOUBLINGS_MAX);
-            (silence, SCAN_SILENCE_MAX * (1 << doublings))
+            (silence, FIRST_SCAN_SILENCE_LIMIT * (1 << doublings))
         } else {
             let silence = stream
                 .activity
@@ -126,7 +132,7 @@ impl FeedMachine {
                 .max(registration.omitted_for);
             let wasted_scans = piece.state.failures.wasted_scans;
             let doublings = wasted_scans.saturating_sub(1).min(SILENCE_DOUBLINGS_MAX);
-            (silence, SILENCE_MAX * (1 << doublings))
+            (silence, FIRST_SILENCE_LIMIT * (1 << doublings))
         };
         (silence >= limit).then(|| SilentPiece {
             start: piece.range().start().clone(),
@@ -154,7 +160,7 @@ impl FeedMachine {
         let store = leader.store;
         let silent = Interruption::at(leader, FeedCause::Silence, &message);
         let stream = self.streams.get(&store);
-        if stream.is_some_and(|stream| stream.activity.silence(self.now) >= SILENCE_MAX) {
+        if stream.is_some_and(|stream| stream.activity.silence(self.now) >= FIRST_SILENCE_LIMIT) {
             return self.drop_stream(store, &silent);
         }
         self.deregister(start);

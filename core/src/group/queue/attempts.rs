@@ -76,8 +76,8 @@ impl GroupQueue {
     /// Stops waiting for closures, and adds the puts and deletes. Returns the writes, or `None` if
     /// no member is left.
     pub(crate) fn seal(&mut self, id: GroupId, now: Instant) -> Option<Vec<KeyWrite>> {
-        // While a closure is running, the queue is not idle. So the members that still wait for
-        // their closures are not blamed for the delay.
+        // `seal_member` counts the time since `closure_ran_at` against a member whose closure has
+        // not begun. A running closure delays the others, so that time must not count.
         if !self.attempt_of(id)?.running.is_empty() {
             self.closure_ran_at = now;
         }
@@ -100,7 +100,7 @@ impl GroupQueue {
                 let value = value.clone();
                 self.write(id, value, now);
             }
-            // So slow a closure would also delay each later group.
+            // This closure is slow, and would delay each later group too. So its call runs alone.
             (MemberState::Running(since), _) if is_long_for_closure(now.since(*since)) => {
                 self.set_state(id, MemberState::Alone);
             }
@@ -134,7 +134,8 @@ impl GroupQueue {
         for member in self.all_members(id) {
             self.set_state(member, MemberState::Admitted);
         }
-        // The next attempt has to wait for a turn or a lock, so updates read the key themselves.
+        // The next attempt has to wait for a turn or a lock. Mark the keys as stuck, so that each
+        // update reads its key itself: one that writes nothing then need not wait for the group.
         if cause.is_none_or(is_lock) {
             self.note_stuck(id);
         }
@@ -157,7 +158,7 @@ impl GroupQueue {
             Ok(_) => self.note_commit(id, now),
             Err(_) if spans_regions => self.note_split(),
             // Another call has rolled the commit back, as `settle` does. A group that has already
-            // been restarted does not start again.
+            // been restarted does not start again, or repeated rollbacks could keep it running.
             Err(error) if is_rolled_back(error) && group.origin == GroupOrigin::Queue => {
                 return self.restart(id, GroupOrigin::RestartAfterStop);
             }

@@ -349,6 +349,7 @@ impl StoreEntry {
         let Some(meta) = meta else {
             return self.mark_tombstone(&mut record);
         };
+        // No request can be sent to an empty address, so what is known of the store stays.
         if meta.address.is_empty() {
             return;
         }
@@ -363,8 +364,10 @@ impl StoreEntry {
             return;
         }
 
+        // Reads check this flag without the lock, so it is set before they can reach the endpoint.
         let is_safe = has_safe_latest_reads(&meta.version);
         self.has_safe_latest_reads.store(is_safe, Ordering::Release);
+        // This compares `meta` with the old `record.meta`.
         self.update_endpoint(&mut record, &meta);
         record.meta = Arc::new(meta);
     }
@@ -457,12 +460,16 @@ pub(crate) struct StoreTable {
     updates: Mutex<StoreListState>,
 }
 
-#[derive(Debug, Default)]
-struct StoreListState {
-    /// Whether PD has listed all stores recently.
-    is_listed: bool,
-    /// Whether PD's last list of all stores is too old to rely on.
-    is_outdated: bool,
+/// The state of PD's last list of all stores.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum StoreListState {
+    /// PD has not listed the stores yet.
+    #[default]
+    NeverListed,
+    /// The client relies on the list.
+    Current,
+    /// The list is too old to rely on.
+    Outdated,
 }
 
 impl StoreTable {
@@ -519,7 +526,7 @@ impl StoreTable {
 
     /// Recomputes the features that any store may lack. The caller holds the lock of `updates`.
     fn recompute_missing(&self, updates: &StoreListState) {
-        let unlisted = (!updates.is_listed).then(Missing::in_unknown_version);
+        let unlisted = (*updates != StoreListState::Current).then(Missing::in_unknown_version);
         let stores = self.stores.read();
         let of_stores = stores.values().map(|store| store.missing());
         self.missing.store(of_stores.chain(unlisted).collect());
@@ -528,23 +535,21 @@ impl StoreTable {
     /// Assumes, until the next list, that a store of any version may have joined.
     pub(crate) fn mark_outdated(&self) {
         let mut updates = self.updates.lock();
-        if updates.is_listed {
-            updates.is_listed = false;
-            updates.is_outdated = true;
+        if *updates == StoreListState::Current {
+            *updates = StoreListState::Outdated;
         }
         self.recompute_missing(&updates);
     }
 
     pub(crate) fn is_outdated(&self) -> bool {
-        self.updates.lock().is_outdated
+        *self.updates.lock() == StoreListState::Outdated
     }
 
     /// Relies on an outdated list again, as a client does whenever PD fails to list the stores.
     pub(crate) fn accept_outdated(&self) {
         let mut updates = self.updates.lock();
-        if updates.is_outdated {
-            updates.is_outdated = false;
-            updates.is_listed = true;
+        if *updates == StoreListState::Outdated {
+            *updates = StoreListState::Current;
         }
         self.recompute_missing(&updates);
     }
@@ -574,8 +579,7 @@ impl StoreTable {
             }
             self.apply(store.id, Some(store));
         }
-        updates.is_listed = true;
-        updates.is_outdated = false;
+        *updates = StoreListState::Current;
         self.recompute_missing(&updates);
         drop(updates);
 

@@ -21,7 +21,7 @@ use crate::plant;
 use crate::routing::CachedRegion;
 use crate::telemetry::metrics::TxnMeasure;
 
-/// The interval between heartbeats that extend no lock.
+/// The delay before the next attempt, after a heartbeat that has extended no lock or was postponed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A primary lock that is to be kept alive.
@@ -39,6 +39,14 @@ pub(crate) struct PrimaryLock {
     pub(crate) max_life: Duration,
     /// The lock's remaining lifetime when its first heartbeat is due.
     pub(crate) margin: Duration,
+}
+
+/// The result of a heartbeat that has not failed.
+enum HeartbeatOutcome {
+    /// The lock has its full TTL again.
+    Extended,
+    /// There is no lock to extend, or it has reached its maximum TTL.
+    NotExtended,
 }
 
 /// Extends a primary lock from `due` on, until it is lost or the deadline of the call has passed.
@@ -81,16 +89,16 @@ pub(crate) async fn keep_alive(
         }
         // Boxed, since it is rare and large, and a part of the future of each commit.
         match boxed(extend_before(call, cluster, &lock, expires)).await {
-            Ok(true) => {
+            Ok(HeartbeatOutcome::Extended) => {
                 lock.is_locked = true;
                 next = began + ttl / 2;
                 expires = began + ttl;
                 on_extended(expires);
             }
             // The lock has existed, so it is lost now, or has reached its maximum TTL.
-            Ok(false) if lock.is_locked => return,
+            Ok(HeartbeatOutcome::NotExtended) if lock.is_locked => return,
             // The lock may still be written, or the request has failed.
-            Ok(false) | Err(_) => {}
+            Ok(HeartbeatOutcome::NotExtended) | Err(_) => {}
         }
     }
 }
@@ -102,14 +110,17 @@ async fn extend_before(
     cluster: &Arc<Cluster>,
     lock: &PrimaryLock,
     expires: Instant,
-) -> Result<bool> {
+) -> Result<HeartbeatOutcome> {
     let resends = async {
         let interval = || resend_after(expires.since(call.now()));
         let mut next = call.now() + interval();
         while next < expires {
             call.io().sleep_until(next, Why::Heartbeat).await;
             match extend(call, cluster, lock, Some(interval())).await {
-                Err(error) if error.is_temporary() => next = call.now().max(next + RETRY_INTERVAL),
+                Err(error) if error.is_temporary() => {
+                    // A heartbeat that fails quickly must not be repeated at once.
+                    next = call.now().max(next + RETRY_INTERVAL);
+                }
                 ended => return ended,
             }
         }
@@ -127,19 +138,21 @@ fn resend_after(time_left: Duration) -> Duration {
     (time_left / 2).max(RETRY_INTERVAL)
 }
 
-/// Sends one heartbeat in the background. `false`: there is no lock to extend, or it has reached
-/// its maximum TTL.
+/// Sends one heartbeat in the background.
 async fn extend(
     call: &Call<'_>,
     cluster: &Arc<Cluster>,
     lock: &PrimaryLock,
     timeout: Option<Duration>,
-) -> Result<bool> {
+) -> Result<HeartbeatOutcome> {
     let step = || {
         let step = call.step(budget::HEARTBEAT_MS).in_background();
         step.with_deadline(timeout.map(|timeout| call.now() + timeout))
     };
-    Ok(send_one(call, step, cluster, lock).await?.is_some())
+    match send_one(call, step, cluster, lock).await? {
+        Some(_) => Ok(HeartbeatOutcome::Extended),
+        None => Ok(HeartbeatOutcome::NotExtended),
+    }
 }
 
 /// Sends one heartbeat, with a new `step` of the call for each request. Returns the TTL of the

@@ -82,32 +82,15 @@ impl LockResolver {
         else {
             return Ok(status.clone());
         };
-        // The timeout grows: a fallback to two-phase commit is not cached, so a slow check could
-        // always time out.
+        // The timeout doubles. The result that the primary decides is not cached, so with a fixed
+        // timeout, a slow check with that result would never be used.
         let mut timeout = Duration::from_millis(SHARED_MS);
         loop {
             if let Some(status) = self.ended.lock().get(lock.txn) {
                 return Ok(status.clone());
             }
 
-            let mut primary = TxnLock::clone(primary);
-            primary.is_txn_file |= lock.is_txn_file;
-            let resolver = self.clone();
-            let work = move |io| resolver.run_recovery(io, primary);
-            let io = call.io();
-            let now = call.now();
-            let key = SecondaryCheckKey {
-                txn: lock.txn,
-                interval: now.as_millis() / SHARED_MS,
-            };
-            let shared = self.secondaries.join(io, "check_secondaries", key, work);
-            let limited = until(io, Some(now + timeout), Why::Response, shared);
-            timeout = (timeout * 2).min(WAIT_MAX);
-
-            let cause = || locked(std::slice::from_ref(lock));
-            // Only the call's own limits fail here. The expiry of `timeout` is in the inner result.
-            let waited = call.wait(Why::Response, limited).await;
-            let step = RecoveryStep::after(waited.map_err(|error| error.or_last(cause))?)?;
+            let step = self.wait_for_recovery(call, lock, primary, timeout).await?;
             match step {
                 RecoveryStep::Return(status) => return Ok(status),
                 RecoveryStep::CheckLockedKey => return boxed(self.status_by_key(call, lock)).await,
@@ -116,8 +99,12 @@ impl LockResolver {
                         .status_of(call, lock, caller, AsyncPrimary::TreatAsTwoPhase)
                         .await;
                 }
-                RecoveryStep::Retry => call.back_off(BackoffKind::TxnLock, cause()).await?,
+                RecoveryStep::Retry => {
+                    let cause = locked(std::slice::from_ref(lock));
+                    call.back_off(BackoffKind::TxnLock, cause).await?;
+                }
             }
+            timeout = (timeout * 2).min(WAIT_MAX);
 
             // The owner may have ended the transaction meanwhile.
             let status = boxed(self.status_of(call, lock, caller, AsyncPrimary::Keep)).await?;
@@ -125,6 +112,34 @@ impl LockResolver {
                 return Ok(status);
             }
         }
+    }
+
+    /// Starts or joins the shared check of the secondaries, and waits up to `timeout` for it.
+    async fn wait_for_recovery(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        lock: &TxnLock,
+        primary: &TxnLock,
+        timeout: Duration,
+    ) -> Result<RecoveryStep> {
+        let mut primary = primary.clone();
+        primary.is_txn_file |= lock.is_txn_file;
+        let resolver = self.clone();
+        let work = move |io| resolver.run_recovery(io, primary);
+        let io = call.io();
+        let now = call.now();
+        let key = SecondaryCheckKey {
+            txn: lock.txn,
+            interval: now.as_millis() / SHARED_MS,
+        };
+        let shared = self.secondaries.join(io, "check_secondaries", key, work);
+        let limited = until(io, Some(now + timeout), Why::Response, shared);
+
+        // Only the call's own limits fail here. The expiry of `timeout` is in the inner result.
+        let waited = call.wait(Why::Response, limited).await;
+        let cause = || locked(std::slice::from_ref(lock));
+        let waited = waited.map_err(|error| error.or_last(cause))?;
+        RecoveryStep::after(waited)
     }
 
     /// Runs the task that the callers of [`end_async_commit`](Self::end_async_commit) share.
@@ -174,13 +189,13 @@ impl LockResolver {
             return Ok(None);
         };
         if outcome == TxnOutcome::RolledBack {
-            // A secondary also has no record after GC has collected the record. Then the primary is
-            // no longer locked.
+            // A missing record may also mean that GC has removed a commit record. In that case the
+            // primary is no longer locked, so check it.
             let record =
                 self.primary_record(&mut call, &primary.key, primary.txn, primary.is_txn_file);
             match record.await? {
                 PrimaryRecord::Committed(commit_ts) => outcome = TxnOutcome::Committed(commit_ts),
-                // The prewrite of the missing lock may still fall back.
+                // A late prewrite of the missing key may still succeed, as a two-phase lock.
                 PrimaryRecord::NotCommitted if may_ignore_rollbacks(primary) => {
                     outcome = self.end_as_two_phase(&mut call, primary).await?;
                 }
@@ -189,6 +204,8 @@ impl LockResolver {
             }
         }
 
+        // An earlier check may have seen a commit record that GC has removed since. That commit
+        // counts, and the remaining keys must be committed too.
         let status = self.cache(&mut call, primary.txn, outcome.status()).await?;
         if let LockHolderStatus::Committed(commit_ts) = status {
             outcome = TxnOutcome::Committed(commit_ts);

@@ -1,13 +1,16 @@
 //! Decides the row limit of each request of a scan. No I/O.
 //!
-//! The numbers are details that may change. By default, a page has as many rows as are expected to
-//! fill 4 MiB, from 1 to 4,096. The first has 32 rows, or up to 256 for keys only or a limit of up
-//! to 256. The page after one of 32 rows has at most 512, and each page has at most 480 more than
-//! all before it together. `into_vec` requests a limit of up to 1,024 at once.
+//! The numbers are details that may change. By default:
+//!
+//! - A page has as many rows as are expected to fill 4 MiB, from 1 to 4,096.
+//! - The first page has 32 rows. It has up to 256 if the scan reads only keys, or if the scan's
+//!   limit is at most 256.
+//! - A page has at most 480 rows more than all earlier pages together.
+//! - `into_vec` requests all rows at once if the scan's limit is at most 1,024.
 //!
 //! A transaction's scan reads the rows that it has deleted, and discards them. With a limit of 256
-//! or less, it requests values for up to four times the limit, or 256 rows if that is more, and
-//! then keys first.
+//! or less, it requests values for up to four times the limit, or 256 rows if that is more. After
+//! that, it requests only keys, and then the values of the rows that are not deleted.
 
 use crate::base::config::PageSizing;
 
@@ -24,9 +27,10 @@ const GROWTH_ROWS_MAX: usize = 480;
 /// The number of buffered writes that are inspected for further deletions, for each row of a page
 /// that had only deleted rows.
 const INSPECTED_WRITES_PER_ROW: usize = 128;
-/// Among deleted rows, a scan requests values for up to this many times its small limit.
+/// While a scan skips rows that its transaction has deleted, it requests values for up to this many
+/// times its small limit.
 const VALUES_PER_LIMIT: usize = 4;
-/// Among deleted rows, a scan may request this many values however small its limit is.
+/// A scan that skips deleted rows may request this many values, however small its limit is.
 const VALUES_MIN: usize = 256;
 /// TiKV allocates memory for the whole row limit of a request.
 const PAGE_ROWS_MAX: u32 = 65_536;
@@ -34,10 +38,11 @@ const PAGE_ROWS_MAX: u32 = 65_536;
 const PAGES_AT_ONCE: u32 = 4;
 /// The maximum number of times that the page size doubles.
 const DOUBLINGS_MAX: u32 = 4;
-/// The page size doubles only after a page of at most this many bytes.
-const GROWING_PAGE_BYTES: usize = 512 * 1024;
+/// A page of more than this many bytes counts as large. The page size doubles only after a small
+/// page.
+const SMALL_PAGE_BYTES_MAX: usize = 512 * 1024;
 /// A page of more than this many bytes undoes all doublings.
-const LARGE_PAGE_BYTES: usize = 4 * GROWING_PAGE_BYTES;
+const RESET_PAGE_BYTES: usize = 4 * SMALL_PAGE_BYTES_MAX;
 
 /// The sizing rule of one scan, and the statistics of its pages so far.
 pub(super) struct PageSize {
@@ -46,7 +51,7 @@ pub(super) struct PageSize {
     /// The configured rows of a page, before any doubling.
     base_rows: u32,
     doublings: u32,
-    /// Whether any page so far exceeded [`GROWING_PAGE_BYTES`].
+    /// Whether any page so far exceeded [`SMALL_PAGE_BYTES_MAX`].
     had_large_page: bool,
     /// The number of rows that the transaction's deletions have hidden so far.
     hidden_rows: usize,
@@ -185,8 +190,8 @@ impl PageSize {
     /// Whether an earlier large page rules out a request for several pages.
     ///
     /// Pages that are sized by bytes aim at [`PAGE_BYTES`], so it is normal for them to exceed
-    /// [`GROWING_PAGE_BYTES`]. Such a scan ignores a large page, unless it has read no row since an
-    /// error: the size of the response may have caused that error.
+    /// [`SMALL_PAGE_BYTES_MAX`]. Such a scan ignores a large page, unless it has read no row since
+    /// an error: the size of the response may have caused that error.
     fn must_avoid_large_pages(&self) -> bool {
         let accepts_large_pages = self.sizing == PageSizing::ByBytes && self.rows_since_error > 0;
         self.had_large_page && !accepts_large_pages
@@ -199,10 +204,10 @@ impl PageSize {
             // A few small rows among large ones must not make the next page large.
             self.row_bytes = mean.max(self.row_bytes / 2).max(1);
         }
-        self.had_large_page |= bytes > GROWING_PAGE_BYTES;
-        if bytes > LARGE_PAGE_BYTES {
+        self.had_large_page |= bytes > SMALL_PAGE_BYTES_MAX;
+        if bytes > RESET_PAGE_BYTES {
             self.doublings = 0;
-        } else if bytes <= GROWING_PAGE_BYTES && rows >= self.rows(false) as usize {
+        } else if bytes <= SMALL_PAGE_BYTES_MAX && rows >= self.rows(false) as usize {
             self.doublings = DOUBLINGS_MAX.min(self.doublings + 1);
         }
     }
@@ -324,9 +329,9 @@ mod tests {
         ] {
             assert_eq!(size.request_limit(wanted_rows, is_collected, false), limit);
         }
-        size.on_page(1, GROWING_PAGE_BYTES);
+        size.on_page(1, SMALL_PAGE_BYTES_MAX);
         assert_eq!(size.request_limit(40, true, false), 40);
-        size.on_page(10, GROWING_PAGE_BYTES + 1);
+        size.on_page(10, SMALL_PAGE_BYTES_MAX + 1);
         assert_eq!(size.request_limit(40, true, false), 10);
     }
 }
