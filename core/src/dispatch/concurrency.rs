@@ -18,8 +18,8 @@ pub(crate) fn concurrency(config: &ProtocolConfig, wanted: usize) -> usize {
 }
 
 /// Waits until change feeds may send another request to a store, if stores have a limit. The slot
-/// is for one attempt, so a region that is unavailable does not keep it during its backoffs. It is
-/// boxed, since the future of every request has room for it.
+/// is for one attempt, so a request to an unavailable region does not keep the slot during its
+/// backoffs. The slot is boxed, since it would otherwise enlarge the future of every request.
 pub(super) async fn feed_slot<'s>(
     call: &Call<'_>,
     store: &'s StoreEntry,
@@ -28,7 +28,7 @@ pub(super) async fn feed_slot<'s>(
         return Ok(None);
     };
     let slot = Box::new(store.feed_slots(limit).enter(1));
-    // While the store hangs, the region may get another leader.
+    // The wait is bounded, because the region may get another leader while this store hangs.
     let deadline = call.request_deadline(call.now(), call.config().requests.timeout)?;
     until(call.io(), Some(deadline), Why::Response, slot.wait()).await?;
     Ok(Some(slot))

@@ -22,7 +22,8 @@ impl SentItems {
         }
     }
 
-    /// The items that were sent or that `is_locked` otherwise, in order. Later calls return none.
+    /// Returns, in order, the items that were sent and the items for which `is_locked` is true.
+    /// Later calls return no items, and [`add`](Self::add) must not be called afterwards.
     pub(crate) fn take(&self, is_locked: impl Fn(usize) -> bool) -> Vec<usize> {
         plant!(RollBackUnsent => (0..std::mem::take(&mut *self.0.lock()).len()).collect());
         let sent = std::mem::take(&mut *self.0.lock());

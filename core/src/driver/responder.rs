@@ -78,8 +78,8 @@ impl Responder {
 pub struct SlowCallWatch(Arc<ReplySlot>);
 
 impl SlowCallWatch {
-    /// Wakes the call if it has become slow. The action goes on. Do not hold a lock that the call's
-    /// task may need.
+    /// Wakes the call if it has become slow, or if its request should now look for another server.
+    /// The action goes on. Do not hold a lock that the call's task may need.
     pub fn check(&self, now: Instant) {
         let slot = &self.0;
         let is_slow = slot.may_become_slow() && now.since(slot.began) >= SLOW_CALL;

@@ -330,7 +330,8 @@ impl FeedLookups {
     }
 }
 
-/// The options for a read that only the leader may serve: a write is never sent to a follower.
+/// The options for a read that only the leader may serve. The read is declared as a write, because
+/// a write is never sent to a follower as a replica read.
 fn to_leader() -> SendOptions {
     SendOptions::new(RequestKind::Write)
 }

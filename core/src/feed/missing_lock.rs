@@ -91,7 +91,9 @@ impl RemedyHistory {
                 self.began_at = now;
                 LockRemedy::Register
             }
-            // If a split has not helped, no missing lock is the cause.
+            // A split is repeated at the same resolved timestamp only if the last split has failed,
+            // which leaves the region's version unchanged. If a successful split has not helped, no
+            // missing lock is the cause.
             (3.., Some(splittable_version))
                 if self.split_resolved != resolved || self.split_version == splittable_version =>
             {

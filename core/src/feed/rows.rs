@@ -234,8 +234,11 @@ impl RowMatcher {
     /// The prewrite of a lock that is written again, by a heartbeat or a pipelined transaction.
     fn merge(&self, old: PrewriteState, new: RowValues) -> PrewriteState {
         plant!(FeedTrustsLastPrewrite => PrewriteState::Known(new));
+        // After the scan, rows arrive in the order of their writes.
+        if self.phase != ScanPhase::Scanning {
+            return PrewriteState::Known(new);
+        }
         let is_latest = match old {
-            _ if self.phase != ScanPhase::Scanning => true,
             PrewriteState::Missing => !self.has_dropped,
             PrewriteState::Known(old) => old.value == new.value,
             PrewriteState::InDoubt => false,

@@ -14,7 +14,8 @@ const SCANS_MAX: usize = 8;
 /// Replaces [`SCANS_MAX`] for a feed with a disk, whose scans can wait for the disk. The lower
 /// limit leaves room for other subscribers.
 const SCANS_MAX_WITH_DISK: usize = 3;
-/// The request ids from this one on are each used once. All fit 32 bits.
+/// The request ids from this one on are each used once. Both kinds of ids wrap around so that they
+/// fit 32 bits, because a shared stream puts the subscription's number into the upper half.
 const UNIQUE_IDS: u64 = 1 << 31;
 
 /// The identity of a registration among those of one feed on a stream.

@@ -175,7 +175,8 @@ impl<'a> FeedTask<'a> {
     /// Reads one message of each stream, and takes one result of a job.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         // The waker is stored first, so that a batch that the application takes meanwhile wakes the
-        // task again.
+        // task again. The replaced waker is bound to a name, so that it is dropped outside the
+        // lock.
         let _replaced = self.shared.state.lock().task.replace(cx.waker().clone());
 
         let mut has_worked = false;

@@ -3,8 +3,8 @@
 //! (client-go: none)
 //!
 //! Calls with equal options on the keys of one region share a queue. The first one or two run as
-//! they do without the option. The others are *members*. A background
-//! task commits each group, so no member depends on the polls of another.
+//! they do without the option. The others are *members*. A background task commits each group, so
+//! no member depends on the polls of another.
 //!
 //! An attempt has four steps:
 //!

@@ -22,7 +22,7 @@ use std::time::Duration;
 use tikv_proto::errorpb;
 
 use self::leaving::WhenOverdue;
-use self::reroute::{BetterRoute, LastAttempt};
+use self::reroute::{BetterRoute, BusyWaitEnd, LastAttempt};
 use super::concurrency::feed_slot;
 use super::measure;
 use super::request::{RequestKind, SendOptions, SendOutcome, Sent};
@@ -172,8 +172,8 @@ fn deadline_exceeded() -> errorpb::Error {
     }
 }
 
-/// Waits while other reads use `requests.max_queued_bytes`: without a timeout, for as long as a
-/// request may take.
+/// Waits while other reads use all of `requests.max_queued_bytes`. A call without a deadline waits
+/// for at most `requests.timeout`.
 ///
 /// Reads are admitted in order. As with a semaphore, a read keeps its share while its future is not
 /// polled.
@@ -312,10 +312,10 @@ impl<'a> Attempts<'a> {
             };
 
             if let Some(backoff) = &target.backoff {
-                let has_new_leader =
+                let wait_end =
                     boxed(self.wait_for_busy_store(call, backoff.kind, backoff.cause.clone()))
                         .await?;
-                if has_new_leader {
+                if wait_end == BusyWaitEnd::NewLeader {
                     continue;
                 }
                 now = call.now();

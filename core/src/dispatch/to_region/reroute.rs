@@ -66,6 +66,15 @@ pub(super) enum BetterRoute {
     BesideOpen(OpenRequest),
 }
 
+/// The event that has ended the wait for a busy store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum BusyWaitEnd {
+    /// The whole backoff has passed.
+    BackoffOver,
+    /// Another store leads the region now.
+    NewLeader,
+}
+
 impl Reroute for Attempts<'_> {
     fn overdue_at(&self) -> Instant {
         if self.is_at_suspect {
@@ -141,15 +150,15 @@ impl Attempts<'_> {
         }
     }
 
-    /// Backs off after a store has refused an attempt as busy. TiKV refuses before it checks
-    /// whether it leads, so the backoff for a leader ends once another store leads. Returns `true`
-    /// if another store leads now.
+    /// Backs off after a store has refused an attempt as busy. A busy store refuses a request
+    /// before it checks whether it leads the region. So if the busy store is the cached leader, the
+    /// backoff ends as soon as another store is known to lead.
     pub(super) async fn wait_for_busy_store(
         &mut self,
         call: &mut Call<'_>,
         kind: BackoffKind,
         cause: Error,
-    ) -> Result<bool> {
+    ) -> Result<BusyWaitEnd> {
         let region = self.selector.region();
         let leader = region.leader_index();
         let (_, busy_store) = cause.region_and_store();
@@ -166,12 +175,12 @@ impl Attempts<'_> {
             .is_some_and(|route| route.needs_leader && self.has_new_leader(route));
         if has_moved {
             self.leave_replaced_region();
-            return Ok(true);
+            return Ok(BusyWaitEnd::NewLeader);
         }
 
         let backoff = call.back_off(kind, cause);
         if !is_leader_busy {
-            return backoff.await.map(|()| false);
+            return backoff.await.map(|()| BusyWaitEnd::BackoffOver);
         }
         self.state = LastAttempt::Settled;
         self.suspect_leader(self.store(leader));
@@ -181,10 +190,10 @@ impl Attempts<'_> {
                 self.next_leader_check(route).await?;
             }
             self.leave_replaced_region();
-            Ok(true)
+            Ok(BusyWaitEnd::NewLeader)
         };
         match select(backoff, pin!(new_leader)).await {
-            Either::Left((ended, _)) => ended.map(|()| false),
+            Either::Left((ended, _)) => ended.map(|()| BusyWaitEnd::BackoffOver),
             Either::Right((ended, _)) => ended,
         }
     }
@@ -252,6 +261,7 @@ impl Attempts<'_> {
             if self.cluster.call_options.config.forwarding
                 && self.cluster.claim_link_check(store, now)
             {
+                // The health check continues without its future.
                 drop(self.cluster.stores.probe(self.io, store));
             }
         }
@@ -279,6 +289,7 @@ impl Attempts<'_> {
             self.suspect_leader(self.store(route.index));
         }
         if self.acts_on_read_test(route) {
+            // The test continues without its future.
             drop(self.test_reads(route));
         }
     }
@@ -378,8 +389,10 @@ impl Attempts<'_> {
 
     /// The time within which a healthy store accepts the connection, or responds.
     fn usual_time(&self, is_unsent: bool) -> Duration {
+        if is_unsent {
+            return CONNECT_TIME;
+        }
         match self.when_overdue {
-            _ if is_unsent => CONNECT_TIME,
             // This is longer than the time for which a store lets a request wait for a lock.
             WhenOverdue::FollowsLeaderAfterWait => OVERDUE,
             WhenOverdue::LeavesUnresponsive => SCAN_TIME,

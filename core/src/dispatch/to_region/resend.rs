@@ -147,8 +147,9 @@ impl Attempts<'_> {
         }
     }
 
-    /// Sends the request with the usual retries. It also follows the changes of its region for as
-    /// long as one region can serve it, since the caller would give up the first attempt.
+    /// Sends the request with the usual retries. If the region changes, this function locates
+    /// it again, for as long as one region can serve the request. Leaving that to the caller would
+    /// give up the first attempt.
     async fn send_again(
         &self,
         call: &mut Call<'_>,

@@ -145,11 +145,14 @@ impl ActionTable {
         is_connecting: bool,
     ) -> Option<&Responder> {
         let action = self.pending.get_mut(&key)?;
-        action.state = match action.state {
-            ActionState::Unpolled => return None,
-            ActionState::Sent if is_connecting => return None,
-            _ if is_connecting => ActionState::Connecting,
-            _ => ActionState::Sent,
+        let has_been_sent = action.state == ActionState::Sent;
+        if action.state == ActionState::Unpolled || (has_been_sent && is_connecting) {
+            return None;
+        }
+        action.state = if is_connecting {
+            ActionState::Connecting
+        } else {
+            ActionState::Sent
         };
         Some(&action.responder)
     }

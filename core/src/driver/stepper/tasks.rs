@@ -100,6 +100,7 @@ impl<T: 'static> TaskSet<T> {
             }
             for task in self.queue.take_spawned() {
                 self.running.push(Box::pin(task.map(|()| None)));
+                // `push` wakes nothing, and the new task needs another round for its first poll.
                 waker.wake_by_ref();
             }
             if !self.woken.is_set.load(Ordering::Acquire) {

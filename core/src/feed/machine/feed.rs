@@ -296,7 +296,7 @@ impl FeedMachine {
     ) {
         self.now = now;
         match &error {
-            // The checks of the stores may not have passed.
+            // The leaders are not used, because their stores may not have passed the checks.
             Some(error) if !error.is_temporary() => return self.end(error.clone()),
             Some(error) => self.temporary_error = Some(error.clone()),
             None => {}

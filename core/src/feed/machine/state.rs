@@ -146,7 +146,7 @@ pub(super) struct LagSample {
     pub(super) lag: Duration,
 }
 
-/// The oldest lock that a round has found.
+/// The oldest lock that a round has found in one piece.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::feed) struct BlockingLock {
     pub(in crate::feed) start_ts: Timestamp,

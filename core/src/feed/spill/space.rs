@@ -53,6 +53,7 @@ impl FileSpace {
         while let Some((&start, &end)) = self.by_start.last_key_value()
             && end > limit
         {
+            // `insert` cuts the part at the new limit, or drops it if nothing is left.
             self.remove(start);
             self.insert(start, end);
         }
