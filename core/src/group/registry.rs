@@ -21,6 +21,7 @@ pub(crate) struct GroupRegistry(Mutex<HashMap<GroupQueueKey, RegistryEntry, Fixe
 
 #[derive(Default)]
 struct RegistryEntry {
+    /// The number of running calls, in the queue or alone.
     count: usize,
     /// The key of the last call that runs alone.
     last_key: Option<Key>,

@@ -119,8 +119,10 @@ impl SlowGroup {
             Some(BackoffCause::Store) if has_restarted && self.task_age >= RESPONSE_WAIT => {
                 SlowVerdict::Restart
             }
-            _ if self.stage == GroupStage::Read => SlowVerdict::SplitOffWrites,
-            _ => SlowVerdict::Continue,
+            _ => match self.stage {
+                GroupStage::Read => SlowVerdict::SplitOffWrites,
+                _ => SlowVerdict::Continue,
+            },
         }
     }
 }

@@ -170,7 +170,8 @@ impl GroupQueue {
             return;
         };
         let key = member.key.clone();
-        // The member was admitted in time, so only its deadline itself keeps the write out now.
+        // Admission has checked that the member had enough time for a commit. So the write is
+        // refused here only if the deadline itself has passed.
         if member
             .schedule
             .deadline
@@ -235,8 +236,9 @@ impl GroupQueue {
             return ended.clone();
         }
         let written_in = plant!(GroupTimeoutIsDefinite => None, else self.commit_with_write(id));
-        // The member leaves under the same lock of the queue, so that no attempt takes its write
-        // after a definite error. This takes it out of its group, so `written_in` is read first.
+        // The member leaves before the queue's lock is released, so that no attempt takes its write
+        // after a definite error. Leaving takes the member out of its group, so `written_in` is
+        // read first.
         self.set_state(id, MemberState::Leaving);
         if let Some(WritingAttempt { group, commit }) = written_in {
             commit.withdraw(&cause)?;

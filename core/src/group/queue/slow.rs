@@ -14,8 +14,8 @@ use crate::group::slow_group::{BackoffCause, GroupStage, SlowGroup, SlowVerdict}
 use crate::plant;
 
 impl GroupQueue {
-    /// Checks a group whose task has run for `task_age`. `spans_regions`: its keys are in several
-    /// regions by now.
+    /// Frees the slot of a group whose task has run for `task_age`, and carries out the decisions
+    /// of [`SlowGroup`]. `spans_regions` is set if the group's keys are in several regions by now.
     pub(crate) fn check_slow(
         &mut self,
         id: GroupId,
@@ -28,7 +28,8 @@ impl GroupQueue {
             return;
         };
         self.note_delay(id, &slow);
-        // First, since the calls that then go ahead need no read of their own.
+        // The keys are released before any reads are requested. The calls that waited for those
+        // keys then get another group, so they need no read of their own.
         if slow.releases_keys() {
             self.release_keys(id);
         }
@@ -163,7 +164,9 @@ impl GroupQueue {
     /// The lowest and the highest key of a group, unless it has ended.
     pub(crate) fn bounds_of(&self, id: GroupId) -> Option<(Key, Key)> {
         let keys = self.members_of(id).map(|(_, member)| &member.key);
-        Some((keys.clone().min()?.clone(), keys.max()?.clone()))
+        let lowest = keys.clone().min()?;
+        let highest = keys.max()?;
+        Some((lowest.clone(), highest.clone()))
     }
 }
 

@@ -34,7 +34,8 @@ impl GroupQueue {
 
     /// The commit of a group's attempt, if it has one.
     fn commit_of(&self, id: GroupId) -> Option<&SharedCommit> {
-        Some(&self.live_group(id)?.state.attempt()?.commit)
+        let group = self.live_group(id)?;
+        Some(&group.state.attempt()?.commit)
     }
 
     /// Starts a group again whose attempt can't commit any more. With a new id, the remaining steps
