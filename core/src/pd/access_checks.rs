@@ -13,8 +13,8 @@ use crate::task::{Flight, join_all, until};
 /// The time for which `connect` waits for other endpoints, in addition to twice the latency of the
 /// first response.
 const ENDPOINTS_GRACE: Duration = Duration::from_millis(200);
-/// The time from its start for which `connect` waits for an endpoint before the one that has
-/// responded.
+/// The time for which `connect` waits for an endpoint that the user has listed before the one that
+/// has responded. This time counts from the start of `connect`.
 const EARLIER_ENDPOINT_WAIT: Duration = Duration::from_millis(700);
 
 impl PdClient {
@@ -57,9 +57,10 @@ impl PdClient {
     /// endpoints may be down, so the check waits little longer than `round_trip`. If an endpoint
     /// reports another cluster after that, the client's calls fail instead.
     ///
-    /// An endpoint before the one that has responded gets more time: if it is only slow, the first
-    /// writes would go to another cluster than the first of the list. Half of the time until
-    /// `connect_deadline` is left for the other steps.
+    /// An endpoint that is listed before the one that has responded gets more time. That endpoint
+    /// may be only slow, and belong to another cluster. The client's first writes would then not go
+    /// to the cluster that the user has listed first. Half of the time until `connect_deadline` is
+    /// left for the other steps of `connect`.
     pub(crate) async fn check_endpoints(
         self: &Arc<Self>,
         io: &Io<'_>,
@@ -78,7 +79,7 @@ impl PdClient {
         checks.spawn(io, "check_endpoints", async move |io| {
             let call = Call::new(&io, &pd.call_options, budget::UNLIMITED);
             let urls = unconfirmed.iter();
-            join_all(urls.map(|url| pd.check_endpoint(&call, &confirmed, url))).await;
+            join_all(urls.map(|url| pd.query_endpoint(&call, &confirmed, url))).await;
         });
 
         let response_time = (2 * round_trip).min(self.call_options.config.pd.timeout);
@@ -91,7 +92,9 @@ impl PdClient {
         self.access.check()
     }
 
-    async fn check_endpoint(&self, call: &Call<'_>, confirmed: &str, url: &Arc<str>) {
+    /// Queries the endpoint at `url` for its cluster. If that is not the cluster of the `confirmed`
+    /// endpoint, records a refusal, with which the client's calls then fail.
+    async fn query_endpoint(&self, call: &Call<'_>, confirmed: &str, url: &Arc<str>) {
         let queried = self.query_cluster(call, url).await;
         if let Err(Error::ClusterIdMismatch { expected, got, .. }) = queried {
             let error = Error::invalid_argument(format!(

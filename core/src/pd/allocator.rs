@@ -9,7 +9,9 @@ use crate::base::{Instant, RwLock, Timestamp};
 use crate::driver::TsoGroup;
 
 /// The age at which the allocator is looked up again (PD Go client: `serviceModeUpdateInterval`).
-const ALLOCATOR_MAX_AGE: Duration = Duration::from_secs(3);
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(3);
+/// The age from which an [`Allocator::Member`] is not used until a lookup has found it again.
+const MEMBER_MAX_AGE: Duration = LOOKUP_INTERVAL.saturating_mul(2);
 
 /// The keyspace group of all clients without a keyspace, and of the stores.
 const DEFAULT_GROUP: u32 = 0;
@@ -55,10 +57,10 @@ impl AllocatorCache {
         is_leader: impl FnOnce(&Arc<str>) -> bool,
     ) -> Option<Allocator> {
         let found = self.allocator.read().clone()?;
-        // By now, PD may forward to the microservice, whose default group does not have the
-        // keyspace.
+        // After some time or a change of leader, PD may have switched to the microservice. PD would
+        // then forward the requests to the default group, which may not have the client's keyspace.
         let is_doubtful = match &found.allocator {
-            Allocator::Member(url) => now() >= found.at + 2 * ALLOCATOR_MAX_AGE || !is_leader(url),
+            Allocator::Member(url) => now() >= found.at + MEMBER_MAX_AGE || !is_leader(url),
             Allocator::PdLeader | Allocator::Primary(..) => false,
         };
         (!is_doubtful).then_some(found.allocator)
@@ -80,7 +82,7 @@ impl AllocatorCache {
     }
 
     pub(super) fn is_lookup_due(&self, now: Instant) -> bool {
-        now >= Instant::from_nanos(self.queried_at.load(Ordering::Relaxed)) + ALLOCATOR_MAX_AGE
+        now >= Instant::from_nanos(self.queried_at.load(Ordering::Relaxed)) + LOOKUP_INTERVAL
     }
 
     pub(super) fn on_lookup_started(&self, now: Instant) {
@@ -133,8 +135,8 @@ mod tests {
             id: 1,
             keyspace_id: 2,
         };
-        let recent = ALLOCATOR_MAX_AGE;
-        let old = 2 * ALLOCATOR_MAX_AGE;
+        let recent = LOOKUP_INTERVAL;
+        let old = MEMBER_MAX_AGE;
         for (found, age, is_leader, is_used) in [
             (member.clone(), recent, true, true),
             (member.clone(), recent, false, false),

@@ -239,7 +239,7 @@ impl PdClient {
             None => None,
         };
         let via = self.forwarder_for(&command);
-        let is_optional = is_missing_in_8_5(&command);
+        let may_be_missing = is_missing_in_8_5(&command);
         let request = SentRequest {
             name: command.label(),
             leader,
@@ -252,8 +252,10 @@ impl PdClient {
         let mut sent = self
             .send(call, leader, via.as_ref(), command, deadline)
             .await;
-        // Another kind of server may have got the address, or a proxy has lost its route.
-        if !is_optional && sent.as_ref().is_err_and(is_unimplemented) {
+        // A method that every supported PD has can still be unimplemented: another kind of server
+        // may have got the address, or a proxy may have lost its route. The response to
+        // `GetMembers` shows whether the server is PD.
+        if !may_be_missing && sent.as_ref().is_err_and(is_unimplemented) {
             let listed = self.member_list(call, via.as_ref().unwrap_or(leader), MEMBER_TIMEOUT);
             if let Some(error) = boxed(listed).await.err().filter(is_not_pd) {
                 sent = Err(error);
@@ -265,7 +267,7 @@ impl PdClient {
 
         match sent {
             Ok(response) => {
-                self.check_response(call, &request, response.header_error())
+                self.handle_response(call, &request, response.header_error())
                     .await?;
                 Ok(response)
             }
@@ -275,7 +277,7 @@ impl PdClient {
     }
 
     /// Updates the state of PD from a response, and fails with the error in its header, if any.
-    async fn check_response(
+    async fn handle_response(
         self: &Arc<Self>,
         call: &Call<'_>,
         request: &SentRequest<'_>,

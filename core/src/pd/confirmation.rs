@@ -6,7 +6,8 @@ use std::time::Duration;
 use crate::base::{Instant, Mutex, Result};
 use crate::task::Flights;
 
-/// No cluster is replaced by another within this time.
+/// The time for which a confirmation holds. The client assumes that no other cluster takes over a
+/// URL within this time.
 const MAX_AGE: Duration = Duration::from_secs(3);
 
 /// The last URL at which a member of the client's cluster has responded, and the time of the query.

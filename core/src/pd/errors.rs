@@ -66,8 +66,8 @@ pub(super) fn is_unimplemented(error: &Error) -> bool {
     matches!(error, Error::Transport(failure) if failure.error.is_unimplemented())
 }
 
-/// PD's message, if a service without a header has refused a request: other failures have other
-/// codes.
+/// PD's message, if PD has refused a request with a gRPC status. A service whose responses have no
+/// header reports a refusal with one of these two codes. Other failures have other codes.
 pub(super) fn refusal_message(error: &Error) -> Option<&Arc<str>> {
     match error {
         Error::Transport(failure) => match &failure.error {
@@ -112,6 +112,7 @@ pub(crate) fn is_final(error: &Error) -> bool {
         )
 }
 
+/// Converts each report of PD's rate limit to the status `RESOURCE_EXHAUSTED`, which is retried.
 /// Released versions of PD report their rate limit like a final refusal, and newer ones by a gRPC
 /// status.
 pub(super) fn with_rate_limit_as_status(

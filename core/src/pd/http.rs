@@ -18,9 +18,9 @@ use crate::wire::{HttpRequest, HttpResponse};
 
 /// The number of attempts that may time out in a call without a timeout. The backoff budget does
 /// not count their time, and PD may still be working on each of them.
-const TIMEOUTS_MAX: u32 = 3;
-/// Longer timeouts would overflow an instant.
-const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+const TIMED_OUT_ATTEMPTS_MAX: u32 = 3;
+/// The longest timeout of an attempt. The limit keeps the deadline from overflowing an instant.
+const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// An attempt without a response of the leader.
 #[derive(Debug)]
@@ -75,7 +75,7 @@ impl PdClient {
             if let Err(mismatch @ Error::ClusterIdMismatch { .. }) = self.refresh_for(call).await {
                 return Err(mismatch);
             }
-            if timeouts == TIMEOUTS_MAX && !call.tries_until_deadline() {
+            if timeouts == TIMED_OUT_ATTEMPTS_MAX && !call.tries_until_deadline() {
                 call.check(&cause)?;
                 return Err(cause);
             }
@@ -121,7 +121,7 @@ impl PdClient {
         };
         self.confirm_cluster(call, url, requirement).await?;
 
-        let timeout = request.attempt_timeout.min(TIMEOUT_MAX);
+        let timeout = request.attempt_timeout.min(ATTEMPT_TIMEOUT_MAX);
         let deadline = call.request_deadline(call.now(), timeout)?;
         call.count_attempt();
         let action = Action::Http(HttpCall {
@@ -150,8 +150,10 @@ impl PdClient {
 }
 
 fn effect_of(error: &TransportError) -> HttpEffect {
+    if !error.may_have_been_sent() {
+        return HttpEffect::None;
+    }
     match error {
-        _ if !error.may_have_been_sent() => HttpEffect::None,
         TransportError::Deadline { .. } => HttpEffect::TimedOut,
         _ => HttpEffect::Unknown,
     }
@@ -176,8 +178,8 @@ fn effect_of_unserved(response: &HttpResponse) -> Option<HttpEffect> {
     }
 }
 
-/// The error for a response that is not that of the leader. The start of a body that was cut short
-/// would not show the cause.
+/// The error for a response that is not that of the leader. A body that was cut short gets a
+/// message of its own, because the start of such a body does not show the cause.
 fn unserved_error(member: &str, response: &HttpResponse) -> Error {
     match response.body.strip_suffix(REDIRECT_FAILED) {
         Some(part) if !part.is_empty() => {

@@ -269,12 +269,18 @@ impl QueryFailures {
                 error: error.clone(),
             });
         }
-        match error {
-            Error::ClusterIdMismatch { .. } => self.mismatch = Some(error),
-            // The errors of the members are more useful than those of a URL that may be outdated.
-            _ if !is_member => {}
-            _ if is_not_pd(&error) => self.not_pd = Some(error),
-            _ => self.member_error = Some(error),
+        if matches!(error, Error::ClusterIdMismatch { .. }) {
+            self.mismatch = Some(error);
+            return;
+        }
+        // The errors of the members are more useful than those of a URL that may be outdated.
+        if !is_member {
+            return;
+        }
+        if is_not_pd(&error) {
+            self.not_pd = Some(error);
+        } else {
+            self.member_error = Some(error);
         }
     }
 

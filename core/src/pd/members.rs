@@ -14,8 +14,8 @@ use crate::base::{Error, Result};
 pub(crate) struct Members {
     /// Zero until a member has responded.
     cluster_id: u64,
-    /// One URL of each member: the leader first, then in order of name, beginning with the one that
-    /// forwards.
+    /// One URL of each member, the leader's first. The followers are sorted by their URLs, and then
+    /// rotated so that the follower that forwards comes first.
     urls: Vec<Arc<str>>,
     /// All URLs of each member, the leader's first.
     urls_by_member: Vec<Vec<Arc<str>>>,

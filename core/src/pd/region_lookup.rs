@@ -42,7 +42,8 @@ impl PdClient {
         self.query(call.io(), Member::Follower, query).await.ok()?
     }
 
-    /// The region that ends at, or holds, the key before `end`; the last region for `None`.
+    /// The region that holds the keys just before `end`. That region may end at `end`, or after it.
+    /// Returns the last region for `None`.
     pub(crate) async fn region_by_end(
         self: &Arc<Self>,
         call: &mut Call<'_>,
@@ -117,7 +118,8 @@ impl PdClient {
                 pd.send_queries(&io, to, &batch).await
             });
         }
-        let regions = batch.response.wait().await??;
+        let task_result = batch.response.wait().await?;
+        let regions = task_result?;
         Ok(region_holding(&regions, &key)
             .cloned()
             .and_then(PdRegion::new))
@@ -152,6 +154,7 @@ impl PdClient {
     ) -> Result<pdpb::BatchScanRegionsResponse> {
         let url = self.discovery.follower(self.call_options.random().draw());
         let url = url.ok_or_else(no_region)?;
+        // This limit marks the request, so that it gets the metadata that lets a follower serve it.
         request.limit = Command::FOLLOWER_SCAN_LIMIT;
         request.header = Some(self.header(self.cluster_id()));
         let sent = self.send_to_member(call, &url, request.into()).await;

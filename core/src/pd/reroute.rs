@@ -21,7 +21,7 @@ use crate::task::sleep;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 impl PdClient {
-    /// The search for a request that goes directly to `leader`.
+    /// The search for another leader, on behalf of a request that goes directly to `leader`.
     pub(super) fn leader_search<'a>(
         &'a self,
         leader: &'a Arc<str>,
@@ -49,7 +49,7 @@ impl PdClient {
             return;
         }
         if request.group.is_some() {
-            // The lookup continues without its future.
+            // The lookup runs in a task, which continues after its future is dropped.
             drop(self.look_up_allocator(io));
             return;
         }

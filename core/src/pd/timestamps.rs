@@ -33,6 +33,7 @@ impl PdClient {
     /// client must have entered its keyspace.
     pub(crate) fn warm_up(self: &Arc<Self>, io: &Io<'_>) {
         if self.codec().mode() == KeyMode::Txn {
+            // The lookup runs in a task, which continues after its future is dropped.
             drop(self.look_up_allocator(io));
         }
     }
@@ -46,16 +47,17 @@ impl PdClient {
                 Err(error) if is_final(&error) && !is_unimplemented(&error) => return Err(error),
                 Err(error) => error,
             };
-            // A refresh of the members is skipped with a primary of the microservice, which may
-            // work while PD does not, and if the new leader is known already.
+            // The members are not refreshed in two cases. If a primary of the microservice
+            // allocates the timestamps, that primary may work while PD does not. And if the new
+            // leader is known already, a refresh is not needed.
             if !self.allocator_cache.has_primary() && !self.has_left_old_leader(&error) {
                 let refreshed = self.refresh_for(call).await;
                 if let Err(mismatch @ Error::ClusterIdMismatch { .. }) = refreshed {
                     return Err(mismatch);
                 }
             }
-            // The lookup continues without its future. Until it ends, attempts go to the same
-            // server.
+            // The lookup runs in a task, which continues after its future is dropped. Until the
+            // lookup ends, attempts go to the cached allocator.
             drop(self.look_up_allocator(call.io()));
             call.back_off(BackoffKind::PdRpc, error).await?;
         }
@@ -116,7 +118,7 @@ impl PdClient {
                 }
                 Err(error) if is_final(&error) => return Err(error),
                 Err(error) => {
-                    // If this fails, the next attempt does, too.
+                    // The error of the refresh is ignored: the next attempt then fails, too.
                     let _ = self.refresh_for(&call).await;
                     error
                 }
@@ -165,7 +167,7 @@ impl PdClient {
         let granted = call.timestamp(&request, via.as_ref(), reroute).await;
         std::mem::forget(if_dropped);
         let granted = granted.map_err(|error| match error {
-            // Also for a readable response with timestamps that went backwards.
+            // A readable response whose timestamps went backwards also gives this error.
             TransportError::Decode { address, message } => {
                 self.reject_timestamp(call, format!("unusable response from {address}: {message}"))
             }
@@ -181,6 +183,7 @@ impl PdClient {
         if self.allocator_cache.is_lookup_due(call.ended_at()) {
             self.discovery
                 .on_reached(via.as_ref().unwrap_or(&request.url));
+            // The lookup continues in its task, so the caller does not wait for it.
             drop(self.look_up_allocator(call.io()));
         }
         Ok(granted)
@@ -221,8 +224,9 @@ impl PdClient {
         let leader = self.leader(call).await?;
         let is_forwarded = self.forwarder().is_some();
         let info = self.call_once(call, request).await?;
-        // If PD switches between the two by itself, only the leader knows that the microservice is
-        // in use. The leader would forward timestamp requests to the default group.
+        // PD can switch between its own allocator and the microservice by itself. Only the leader
+        // then knows that the microservice is in use, so a follower may report that it is off. If
+        // the client relied on that, the leader would forward its requests to the default group.
         let may_be_wrong =
             is_forwarded && self.codec().keyspace().is_some() && self.allocator_cache.has_primary();
         match info.service_modes().next() {

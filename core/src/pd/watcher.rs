@@ -87,8 +87,9 @@ impl<P: WatchPosition> Watcher<P> {
         let mut call = Call::new(&io, &call_options, budget::LOCATE_MS).in_background();
         loop {
             self.has_failed = true;
-            // The leader's name may lead to a follower while DNS is stale, so the connection is
-            // replaced. A compaction says nothing about the server.
+            // While DNS is stale, the leader's host name may resolve to a follower, so the
+            // connection is replaced. A compaction is no sign of a wrong server, so it keeps the
+            // connection.
             if let Some(OpenWatch { member, .. }) = self.open.take()
                 && !matches!(error, Error::Compacted { .. })
             {

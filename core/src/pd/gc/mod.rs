@@ -169,6 +169,7 @@ impl PdClient {
         let pd = self.clone();
         let member = leader.clone();
         let advancing = detached(call.io(), "advance_txn_safe_point", async move |io| {
+            // The task owns the guard, because the task continues if the caller is dropped.
             let _guard = guard;
             let mut call = Call::new(&io, &pd.call_options, budget::UNLIMITED).with_deadline(None);
             pd.service_safe_points(&member)
@@ -179,7 +180,8 @@ impl PdClient {
         let task_result = waited.map_err(|error| error.or_last(|| self.outage_cause()))?;
         let advanced = task_result?;
 
-        // If the member was upgraded meanwhile, its cache has missed the write.
+        // The member may have been upgraded meanwhile. Its cache of the state has then missed the
+        // write of the older protocol, so the newer method is tried once more.
         match self.call_member(call, leader, request).await {
             Err(Error::Unsupported(_)) => Ok(advanced),
             response => Ok(Advanced {
@@ -250,8 +252,9 @@ impl PdClient {
         at: Timestamp,
         ttl: Duration,
     ) -> Result<()> {
-        // A PD that has been upgraded meanwhile takes the service safe point for a barrier of the
-        // cluster.
+        // PD may have been upgraded meanwhile, and then treats the service safe point as a barrier
+        // of the cluster. A keyspace with its own state also needs a barrier in that state, so such
+        // a keyspace always uses `set_gc_barrier`.
         if self.lacks_gc_state() && !self.gc_settings.has_own_gc() {
             let id = &self.barrier_id(name);
             let ttl = whole_seconds(ttl);

@@ -59,7 +59,8 @@ impl ServiceSafePoints<'_> {
         )
         .await;
         let gc_safe_point = gc_response?.safe_point.into();
-        let cluster_safe_point = parse_safe_point(SAFE_POINT_KEY, cluster_entries?.first())?;
+        let cluster_entries = cluster_entries?;
+        let cluster_safe_point = parse_safe_point(SAFE_POINT_KEY, cluster_entries.first())?;
         // The stores of such a cluster collect every keyspace by the cluster's safe point, so both
         // safe points apply.
         let txn_safe_point = cluster_safe_point.max(keyspace_safe_point?);
@@ -97,8 +98,9 @@ impl ServiceSafePoints<'_> {
             new = lowest.min_safe_point.into();
             let name = String::from_utf8_lossy(&lowest.service_id);
             blocker = format!("the barrier {name:?} at {new}");
-            // Otherwise the minimum would jump to the target once this barrier is gone, and PD
-            // would reject new barriers for versions that are still there.
+            // Lower the collector's service safe point to the barrier. Otherwise the minimum would
+            // jump to the target once this barrier is gone, and PD would reject new barriers for
+            // versions that are still there.
             self.update(call, GC_WORKER, new, i64::MAX).await?;
         }
 
