@@ -155,10 +155,13 @@ impl ReadOptions {
         if self.stale_read && met_lock {
             return leader;
         }
-        let read_type = match &self.replicas {
-            _ if self.stale_read => ReplicaRead::Mixed,
-            ReplicaChoice::Fixed(read_type) => *read_type,
-            ReplicaChoice::ByKeys(choose) => choose(keys as usize),
+        let read_type = if self.stale_read {
+            ReplicaRead::Mixed
+        } else {
+            match &self.replicas {
+                ReplicaChoice::Fixed(read_type) => *read_type,
+                ReplicaChoice::ByKeys(choose) => choose(keys as usize),
+            }
         };
         SelectorOptions {
             read_type,

@@ -8,7 +8,7 @@ use std::time::Duration;
 pub(super) struct Candidate {
     pub(super) is_leader: bool,
     pub(super) is_learner: bool,
-    /// Its store failed since the request began.
+    /// Its store has failed since the replica was last known to be good.
     pub(super) has_failed_store: bool,
     /// Its store is unreachable.
     pub(super) is_lost: bool,
@@ -28,7 +28,7 @@ pub(super) struct Candidate {
 pub(super) struct Criteria {
     pub(super) try_leader: bool,
     pub(super) prefer_leader: bool,
-    pub(super) learner_only: bool,
+    pub(super) prefer_learner: bool,
     pub(super) has_labels: bool,
     /// Admits only replicas other than the leader whose estimated wait is at most this.
     pub(super) idle_within: Option<Duration>,
@@ -62,7 +62,7 @@ impl Candidate {
         }
         if self.is_leader {
             score |= self.leader_score(criteria);
-        } else if !criteria.learner_only || self.is_learner {
+        } else if !criteria.prefer_learner || self.is_learner {
             score |= NORMAL_PEER;
         }
         if self.attempts == 0 {
@@ -147,7 +147,7 @@ mod tests {
         let mixed = with(plain, |it| it.try_leader = true);
         let labelled = with(mixed, |it| it.has_labels = true);
         let prefer = with(mixed, |it| it.prefer_leader = true);
-        let learners = with(plain, |it| it.learner_only = true);
+        let learners = with(plain, |it| it.prefer_learner = true);
         let tried = not_ready(follower, 1);
         let hung = with(follower, |it| it.is_out_of_service = true);
         let all = IN_SERVICE | NOT_SLOW | LABEL_MATCH | NOT_ATTEMPTED;

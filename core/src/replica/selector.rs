@@ -50,10 +50,11 @@ pub(crate) struct Selector<'a> {
 /// The state of one replica during a request.
 #[derive(Debug)]
 pub(super) struct Replica {
-    /// The store's fail epoch when the request began.
+    /// The store's fail epoch when the peer was last known to be good. It is copied from the region
+    /// when the request begins, and again when the request follows a leader hint to this peer.
     epoch: u32,
     pub(super) attempts: u32,
-    /// The total duration of the attempts.
+    /// The total duration of the failed attempts.
     time_ms: u32,
     /// The number of the replica's errors of the kinds that are first retried without backoff.
     fast_retries: u16,
@@ -295,7 +296,8 @@ impl<'a> Selector<'a> {
                 self.region.set_proxy(target.proxy);
             }
             let plain = !target.replica_read && !target.stale_read;
-            // A former leader completes the requests that it has begun.
+            // A former leader completes the requests that it has begun. So a success does not
+            // replace a leader that was cached after this attempt was selected.
             if plain && self.region.leader_index() == self.known_leader as usize {
                 self.region.switch_leader(target.index);
             }
@@ -427,7 +429,7 @@ impl<'a> Selector<'a> {
         let criteria = Criteria {
             try_leader: matches!(read_type, ReplicaRead::Mixed | ReplicaRead::PreferLeader),
             prefer_leader: read_type == ReplicaRead::PreferLeader,
-            learner_only: read_type == ReplicaRead::Learner,
+            prefer_learner: read_type == ReplicaRead::Learner,
             has_labels: !self.options.labels.is_empty(),
             idle_within: None,
         };
@@ -475,8 +477,8 @@ impl<'a> Selector<'a> {
             return best;
         }
         // Slow replicas do not invalidate the region.
-        let is_slow = |replica: &Replica| replica.has(ReplicaFlag::DeadlineExceeded);
-        if !self.replicas.iter().any(is_slow) {
+        let has_timed_out = |replica: &Replica| replica.has(ReplicaFlag::DeadlineExceeded);
+        if !self.replicas.iter().any(has_timed_out) {
             self.region.invalidate(InvalidReason::Other, now);
         }
         None
@@ -537,7 +539,7 @@ impl<'a> Selector<'a> {
         is_back || index == self.region.leader_index()
     }
 
-    /// Whether the store of the replica at `index` has failed since the request began.
+    /// Whether the store at `index` has failed since its replica was last known to be good.
     pub(super) fn has_failed_store(&self, index: usize) -> bool {
         self.replicas[index].epoch != self.region.peers()[index].store.fail_epoch()
     }

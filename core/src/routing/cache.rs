@@ -294,6 +294,7 @@ impl RegionCache {
     pub(crate) fn collect(&self, cursor: &Key, limit: usize, now: Instant) -> Key {
         let index = self.index.read();
         let scanned: Vec<Arc<CachedRegion>> = index.from(cursor).take(limit).cloned().collect();
+        // The read lock must be released before the write lock is taken below.
         drop(index);
 
         let mut expired = Vec::new();

@@ -24,7 +24,7 @@ pub(crate) struct RegionData {
     pub(crate) range: KeyRange,
     /// The leader, if PD knows it. A peer with id 0 means none.
     pub(crate) leader: Option<metapb::Peer>,
-    /// Peers whose stores have sent PD no heartbeat for a while.
+    /// Peers from which the region's leader has received no message for a while.
     pub(crate) down: Vec<metapb::Peer>,
     /// Peers that lag behind the leader. The cache ignores them.
     pub(crate) pending: Vec<metapb::Peer>,

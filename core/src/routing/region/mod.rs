@@ -415,7 +415,7 @@ pub(crate) enum Flag {
     DelayedPending = 2,
     /// The next lookup starts a reload; the region is used until that ends.
     DelayedReady = 4,
-    /// PD knew no leader.
+    /// PD knew no leader, or named one that is not among the usable peers.
     Leaderless = 8,
     /// The region lacks a replica that reads prefer. The next search for such replicas includes it.
     LacksReplica = 16,
