@@ -212,7 +212,7 @@ impl TransactionClient {
             }
             match wanted.start_ts {
                 None => new_timestamp(&cluster.oracle, call).await,
-                // Such a transaction only reads.
+                // A transaction that begins at the maximum timestamp only reads, and takes no lock.
                 Some(Timestamp::MAX) if wanted.mode == Mode::Optimistic => Ok(Timestamp::MAX),
                 // A lock with a timestamp in the future can crash TiKV.
                 Some(given) => {

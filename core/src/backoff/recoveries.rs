@@ -180,6 +180,7 @@ impl Drop for WaitingCall<'_> {
             }
         }
         let backoff = state.backoffs.remove(&self.number);
+        // The backoff may hold a waker, which is dropped outside of the lock: it may own a task.
         drop(state);
         drop(backoff);
     }

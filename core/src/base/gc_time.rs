@@ -43,8 +43,10 @@ fn unix_ms(text: &str) -> Option<u64> {
 
     let (date_time, fraction) = local.split_once('.').unwrap_or((local, "0"));
     let (date, time) = date_time.split_once('-')?;
-    let local_seconds = days_since_1970(digits(date, 8)?)? * 86_400 + seconds_of_day(time)?;
-    Some(to_utc(local_seconds, offset)? * 1000 + fraction_ms(fraction)?)
+    let days = digits(date, 8).and_then(days_since_1970)?;
+    let local_seconds = days * 86_400 + seconds_of_day(time)?;
+    let utc_seconds = to_utc(local_seconds, offset)?;
+    Some(utc_seconds * 1000 + fraction_ms(fraction)?)
 }
 
 /// Parses `HH:MM:SS`.

@@ -88,7 +88,8 @@ fn parse_size(text: &str) -> Option<u64> {
         return None;
     }
     let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
-    let scale = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+    let decimals = u32::try_from(fraction.len()).ok()?;
+    let scale = 10_u128.checked_pow(decimals)?;
     (digits.checked_mul(unit_bytes)? / scale).try_into().ok()
 }
 

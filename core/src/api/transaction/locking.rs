@@ -89,8 +89,9 @@ impl TxnCall<'_> {
             Some(deadline) => boxed(self.lock_first(locks, keys, options, deadline)).await,
             None => locks.lock(self.io, &self.options, keys, options).await,
         };
-        // If the transaction has ended meanwhile, the call fails with that error. The exception is
-        // a call that succeeded before a commit: the commit has waited for it, and has its locks.
+        // If the transaction has ended meanwhile, the call fails with `TransactionEnded`. The
+        // exception is a call that succeeded before a commit: the commit has waited for the call,
+        // and includes the call's locks.
         if locked.is_err() || locks.is_rolled_back() {
             txn.check_open()?;
         }

@@ -149,8 +149,10 @@ impl Transaction {
     /// ```
     pub fn locks_expired(&self) -> bool {
         let now = self.inner.driver.now();
+        if self.has_ended() {
+            return false;
+        }
         match &self.inner.written {
-            _ if self.has_ended() => false,
             WrittenState::Nothing => false,
             WrittenState::Locks(locks) => locks.have_expired(now),
             WrittenState::Pipeline(pipeline) => pipeline.locks_expired(now),

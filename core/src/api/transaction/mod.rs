@@ -363,7 +363,9 @@ fn new_buffer(shared: &Shared, config: &ProtocolConfig, mode: Mode) -> MemBuffer
 impl Drop for TransactionInner {
     fn drop(&mut self) {
         self.roll_back_later();
-        // Only the background work and this refer to the buffer, unless a scan still reads it.
+        // The background work needs only the locked keys, so the values are freed now. That work
+        // and this transaction hold one reference to the buffer each. A further reference belongs
+        // to a scan, which still reads the values.
         if self.written.is_used_in_background() && Arc::strong_count(&self.buffer) == 2 {
             self.buffer.lock().keep_only_locks();
         }

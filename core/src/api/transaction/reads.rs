@@ -198,18 +198,20 @@ impl Transaction {
 
     pub(super) fn scan_at_read_timestamp(&self, range: KeyRange) -> Scan {
         let mut call_options = self.options();
-        match self.begin_read(ReadPurpose::Plain, &mut call_options) {
-            Ok(reads) if self.is_serializable() => self
-                .scan_with_reader(reads, call_options, range, LockedRows::Wait)
+        let reader = self.begin_read(ReadPurpose::Plain, &mut call_options);
+        if !self.is_serializable() {
+            // Here only a pipelined transaction refuses a read. `scan_with_reader` refuses all of
+            // its scans, with another message.
+            let reader = reader.unwrap_or_else(|_| self.reader());
+            return self.scan_with_reader(reader, call_options, range, LockedRows::Wait);
+        }
+        match reader {
+            Ok(reader) => self
+                .scan_with_reader(reader, call_options, range, LockedRows::Wait)
                 .recorded(),
-            Err(_) if self.is_serializable() => {
+            Err(_) => {
                 let source = ScanSource::Refused(INEXACT_IN_SERIALIZABLE);
                 Scan::new(self.inner.driver.clone(), source, range, call_options)
-            }
-            // Otherwise only pipelined transactions refuse reads, and these can't scan at all.
-            reads => {
-                let reads = reads.unwrap_or_else(|_| self.reader());
-                self.scan_with_reader(reads, call_options, range, LockedRows::Wait)
             }
         }
     }

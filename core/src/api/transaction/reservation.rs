@@ -75,13 +75,15 @@ impl Reservation {
         }
 
         if let Some(mut inherited) = last_call_options.cloned() {
-            // A timeout that the closure has set is for one call, and not for all attempts.
+            // A timeout that the closure has set is for one call, and not for all attempts. So it
+            // limits only the retries of the lock requests, which keep the client's timeout.
             if inherited.timeout != client.call_options.timeout {
                 inherited.retry_timeout = earliest(inherited.retry_timeout, inherited.timeout);
                 inherited.timeout = client.call_options.timeout;
             }
             *holder.inner.call_options.lock() = Arc::new(inherited);
         }
+        // The short TTL limits how long the locks of a crashed client block other transactions.
         if holder.options().heartbeats {
             let mut call_options = holder.inner.call_options.lock();
             let config = Arc::make_mut(&mut Arc::make_mut(&mut call_options).config);
@@ -159,8 +161,8 @@ impl Reservation {
                     let had_locks = holder.key_count() > 0;
                     let slept = sleep(&io, hold, Why::Application).await;
                     if slept.is_err() || had_locks {
-                        // A commit that has taken the locks over has ended the holder. It is slow
-                        // but not stuck, so the other calls go on waiting for it.
+                        // A commit that has taken the locks over has ended the holder. That commit
+                        // is slow but not stuck, so the other calls go on waiting for it.
                         if let Some(key) = holder.primary_lock()
                             && !holder.has_ended()
                         {
@@ -244,9 +246,8 @@ impl Reservation {
         let holder = &self.holder.inner;
         let locks = self.locks()?;
         input.mutations = input.mutations.under_locks(&self.holder.lock_buffer())?;
-        input
-            .mutations
-            .set_primary(&locks.primary().ok_or_else(expired)?)?;
+        let primary = locks.primary().ok_or_else(expired)?;
+        input.mutations.set_primary(&primary)?;
         if holder.ended.swap(true, Ordering::AcqRel) {
             return Err(expired());
         }

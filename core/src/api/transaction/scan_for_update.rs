@@ -79,6 +79,15 @@ enum RowsWanted {
     All,
 }
 
+/// The result of a step that locks more rows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LockStep {
+    /// The step has tried some keys, even if it has locked no row. More keys may follow.
+    TriedKeys,
+    /// The range has no more keys.
+    EndOfRange,
+}
+
 impl ScanForUpdate {
     pub(super) fn new(txn: &Transaction, range: KeyRange) -> Self {
         let read_set = txn.inner.read_set.clone();
@@ -191,8 +200,8 @@ impl ScanForUpdate {
                     // Concurrent calls may write the rows that are read, and undo those writes.
                     let mark = txn.buffer().undo_mark(&KeyRange::empty());
                     self.mark = Some(mark.with_later_writes());
-                    let has_more = self.lock_more(call, &mut skipping, rows_wanted).await?;
-                    is_exhausted = !has_more;
+                    let step = self.lock_more(call, &mut skipping, rows_wanted).await?;
+                    is_exhausted = step == LockStep::EndOfRange;
                 }
             }
             Ok(rows)
@@ -250,13 +259,13 @@ impl ScanForUpdate {
         Ok(None)
     }
 
-    /// Tries to lock the next rows. Returns `false` if the range has ended.
+    /// Tries to lock the next rows, and appends the rows that it has locked to `self.locked`.
     async fn lock_more(
         &mut self,
         call: &mut TxnCall<'_>,
         skipping: &mut SkipLockedState,
         rows_wanted: RowsWanted,
-    ) -> Result<bool> {
+    ) -> Result<LockStep> {
         let locks = call.txn.inner.written.locks();
         if self.skip_locked && locks.is_none() {
             return Err(Error::invalid_argument(
@@ -277,15 +286,15 @@ impl ScanForUpdate {
         let candidates = &mut self.candidates;
         candidates.fill(call, count, expected).await?;
         if candidates.keys.is_empty() {
-            return Ok(false);
+            return Ok(LockStep::EndOfRange);
         }
 
         let rows = match locks {
             Some(locks) if skips => skipping.round(call, locks, candidates, count).await?,
-            _ => lock_first(call, candidates, count).await?,
+            _ => lock_candidates(call, candidates, count).await?,
         };
         self.locked.extend(rows);
-        Ok(true)
+        Ok(LockStep::TriedKeys)
     }
 }
 
@@ -301,8 +310,8 @@ fn rows_per_lock(rows_wanted: RowsWanted, skip_locked: bool) -> usize {
     }
 }
 
-/// Locks the first `count` keys and removes them. Returns those that have a row.
-async fn lock_first(
+/// Locks the first `count` keys, and removes them from `candidates`. Returns the rows that exist.
+async fn lock_candidates(
     call: &mut TxnCall<'_>,
     candidates: &mut Candidates,
     count: usize,

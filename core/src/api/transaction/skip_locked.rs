@@ -140,7 +140,8 @@ impl SkipLockedState {
                     .iter()
                     .filter(|it| matches!(it, RowOutcome::Locked(_)));
                 if locked.count() < wanted {
-                    // After another round trip, trying the next row would have been as fast.
+                    // The wait for the list lasts about one more round trip. After a longer wait,
+                    // the list would be no faster than a lock request for the next row.
                     let end = io.now() + io.now().since(began).max(LIST_WAIT_MIN);
                     let _ = until(io, Some(end), Why::Response, listing).await;
                 }
@@ -175,7 +176,8 @@ fn choose(keys: &VecDeque<Key>, held: &BTreeSet<Key>, count: usize) -> Chosen {
     }
 }
 
-/// Tries all rows with one call if it can. `None`: that was refused, and its locks are released.
+/// Tries all rows with one lock call, unless the transaction has written one of them. Returns
+/// `None` if that call was refused. The locks of a refused call are released.
 async fn try_together(
     call: &TxnCall<'_>,
     locks: &TxnLocks,
@@ -189,7 +191,8 @@ async fn try_together(
     let outcome_of = |value: Option<Bytes>| value.map_or(RowOutcome::Deleted, RowOutcome::Locked);
     match call.lock_and_read(keys, without_waiting(true)).await {
         Err(Error::Locked(_) | Error::WriteConflict(_)) => Ok(None),
-        // An earlier call has failed to lock the primary.
+        // `only_if_exists` on several keys needs a primary lock. The transaction had a primary when
+        // the round began, but the earlier call that was locking it has failed since.
         Err(Error::InvalidArgument { .. }) if locks.primary().is_none() => Ok(None),
         values => Ok(Some(values?.into_iter().map(outcome_of).collect())),
     }

@@ -191,7 +191,7 @@ impl TxnCall<'_> {
         let must_not_exist = {
             let buffer = self.txn.buffer();
             buffer.check_writes(writes)?;
-            intent.is_insert() && is_unwritten(&buffer, writes, Overlay::Unknown)?
+            intent.is_insert() && needs_absence_check(&buffer, writes, Overlay::Unknown)?
         };
 
         let keys: Vec<Key> = writes.iter().map(|(key, _)| key.clone()).collect();
@@ -221,8 +221,8 @@ impl TxnCall<'_> {
                 _ => Overlay::Unknown,
             };
             let mut buffer = self.txn.buffer();
-            // After a flush, an insertion looks again: a concurrent write of its key may have left
-            // the buffer.
+            // If a flush has begun meanwhile, an insertion repeats the lookup: the flush may have
+            // moved a concurrent write of the same key out of the buffer.
             if !intent.is_insert() || pipeline.generation() == generation {
                 return store(&mut buffer, writes, intent.is_insert().then_some(flushed));
             }
@@ -241,7 +241,7 @@ pub(super) fn store(
 ) -> Result<()> {
     buffer.check_open()?;
     let must_not_exist = match earlier {
-        Some(earlier) => is_unwritten(buffer, writes, earlier)?,
+        Some(earlier) => needs_absence_check(buffer, writes, earlier)?,
         None => false,
     };
     if must_not_exist {
@@ -255,7 +255,11 @@ pub(super) fn store(
 /// Whether the transaction has not written the inserted key, so that TiKV must check for a stored
 /// value. Returns `false` if the transaction has deleted the key, and fails if it has written a
 /// value.
-fn is_unwritten(buffer: &MemBuffer, insertion: &[KeyWrite], earlier: Overlay) -> Result<bool> {
+fn needs_absence_check(
+    buffer: &MemBuffer,
+    insertion: &[KeyWrite],
+    earlier: Overlay,
+) -> Result<bool> {
     let (key, _) = &insertion[0];
     match buffer.lookup(key)?.or(earlier) {
         Overlay::Value(_) => Err(Error::KeyExists { key: key.clone() }),

@@ -64,25 +64,17 @@ impl CommitToken {
 
     /// Reads the fields between the version and the checksum.
     fn from_fields<'a>(mut fields: impl Iterator<Item = &'a str>) -> Option<Self> {
-        let cluster_id = fields.next()?.parse().ok()?;
+        let cluster_id = fields.next().and_then(parse_number)?;
         let keyspace_id = match fields.next()? {
             NO_KEYSPACE => None,
-            id => Some(id.parse().ok()?),
+            id => Some(parse_number(id)?),
         };
-        let start_ts = fields
-            .next()?
-            .parse::<u64>()
-            .ok()
-            .filter(|ts| *ts > 0)?
-            .into();
-        let max_commit_ts = fields.next()?.parse::<u64>().ok()?.into();
-        let hex = fields.next()?;
-        let byte = |at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
-        let primary = (0..hex.len())
-            .step_by(2)
-            .map(byte)
-            .collect::<Option<Vec<u8>>>()?
-            .into();
+        let start_ts: Timestamp = fields.next().and_then(parse_number)?;
+        if start_ts.is_zero() {
+            return None;
+        }
+        let max_commit_ts = fields.next().and_then(parse_number)?;
+        let primary = fields.next().and_then(parse_hex_key)?;
         Some(CommitToken {
             cluster_id,
             keyspace_id,
@@ -91,6 +83,17 @@ impl CommitToken {
             primary,
         })
     }
+}
+
+fn parse_number<T: FromStr>(text: &str) -> Option<T> {
+    text.parse().ok()
+}
+
+/// Parses a key that has two hexadecimal digits for each byte.
+fn parse_hex_key(hex: &str) -> Option<Key> {
+    let byte = |at: usize| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
+    let bytes: Option<Vec<u8>> = (0..hex.len()).step_by(2).map(byte).collect();
+    bytes.map(Key::from)
 }
 
 impl fmt::Display for CommitToken {

@@ -50,7 +50,6 @@ impl WriteConflict {
     fn write_cause(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let start_ts = self.start_ts;
         let other_txn = self.conflict_start_ts;
-        let commit_ts = self.conflict_commit_ts;
         match self.reason {
             ConflictReason::SelfRolledBack => write!(
                 f,
@@ -68,23 +67,35 @@ impl WriteConflict {
                 f,
                 "transaction {other_txn} is committing it, and serializable transaction {start_ts} has read it, or a range that contains it"
             ),
-            // The arms below print the commit timestamp, which a lock does not have.
-            _ if self.is_with_lock() => write!(
+            _ => self.write_lock_or_commit(f),
+        }
+    }
+
+    /// Describes the lock or the commit of the other transaction.
+    fn write_lock_or_commit(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let start_ts = self.start_ts;
+        let other_txn = self.conflict_start_ts;
+        let commit_ts = self.conflict_commit_ts;
+        if self.is_with_lock() {
+            write!(
                 f,
                 "transaction {other_txn} has locked it, and this one started at {start_ts}"
-            ),
-            ConflictReason::PessimisticRetry => write!(
+            )
+        } else if self.reason == ConflictReason::PessimisticRetry {
+            write!(
                 f,
                 "it was written at {commit_ts}, after the for_update_ts of the lock request"
-            ),
-            _ if other_txn.is_zero() => write!(
+            )
+        } else if other_txn.is_zero() {
+            write!(
                 f,
                 "it was written at {commit_ts}, after this transaction started at {start_ts}"
-            ),
-            _ => write!(
+            )
+        } else {
+            write!(
                 f,
                 "transaction {other_txn} wrote it at {commit_ts}, after this one started at {start_ts}"
-            ),
+            )
         }
     }
 
