@@ -178,8 +178,8 @@ pub struct MetricsConfig {
     /// `false`: it is one gauge.
     pub pending_requests_histogram: bool,
     /// Whether updates in the application's tasks reuse the global recorder's counters and
-    /// histograms for 10 ms, as those in the client's own tasks do. Default `false`: each such update
-    /// looks up its series.
+    /// histograms for 10 ms, as those in the client's own tasks do. Default `false`: each such
+    /// update looks up its series.
     ///
     /// Reuse saves CPU time. Leave the option off if the recorder takes labels from the current
     /// span or from a task-local, since updates would get the labels of other calls.

@@ -60,6 +60,7 @@ impl FileThreads {
     ) -> io::Result<T> {
         let permit = self.free_threads.clone().acquire_owned().await;
         let task = self.runtime.spawn_blocking(move || {
+            // The thread holds the permit, because the work continues if the future is dropped.
             let _permit = permit;
             work()
         });

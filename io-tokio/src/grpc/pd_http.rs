@@ -137,7 +137,7 @@ async fn exchange(
     });
     match select(receive, connection).await {
         Either::Left((response, _)) => response,
-        // The connection has passed on the rest of the body, or its error.
+        // Before the connection ends, it passes the rest of the body, or its error, to `receive`.
         Either::Right((_, receive)) => receive.await,
     }
 }

@@ -289,8 +289,8 @@ impl TsoStream {
             TransportError::Deadline { .. } => {
                 self.channel.on_timeout(connection, self.batch_timeout);
             }
-            // The name in the address may belong to another server by now. The interval does not
-            // grow, because all transactions wait for this stream.
+            // The host name may now resolve to another server. All transactions wait for this
+            // stream, so this does not call `reconnect_to_pd`, whose interval grows.
             TransportError::Status { .. } => self.channel.reconnect(),
             _ => self.channel.discard(connection),
         }
@@ -343,7 +343,7 @@ impl TsoStream {
         while let Some(bytes) = responses.message().await.map_err(failed)? {
             self.receive(bytes)?;
             progress.has_received = true;
-            // There is room for the next batch.
+            // The batcher limits the batches in flight, so a response may allow the next batch.
             guard.writer().wake();
         }
         Err(status::broken(
@@ -420,8 +420,9 @@ impl TsoStream {
             return ControlFlow::Break(TsoStop::Idle);
         }
 
-        // A batch that begins later also times out later, so that its timeout need not wake this
-        // task: checking this often is enough.
+        // Sending a batch does not notify this task of the batch's timeout. So while requests are
+        // queued, the task wakes at least once in each `batch_timeout`. A batch that is sent after
+        // this point can't time out before that wake-up.
         let check_at = match batch_deadline {
             Some(at) => at,
             None if has_requests => now + self.batch_timeout.min(self.idle_timeout),

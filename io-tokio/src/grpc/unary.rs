@@ -28,8 +28,8 @@ use crate::runtime::tasks::{Tasks, catch_panic};
 
 /// The least time between a failed attempt to connect and the next one.
 const CONNECT_BACKOFF: Duration = Duration::from_millis(100);
-/// A connection that has not responded for this long may be dead. It is replaced when a request
-/// times out after this time or more, such as one to PD or a health check.
+/// The shortest wait after which the timeout of a request, such as one to PD or a health check,
+/// suggests a dead connection. After a shorter wait, the connection is kept.
 const SILENCE_MAX: Duration = Duration::from_millis(500);
 /// The longest time between two replacements of a connection at which PD does not serve.
 const PD_RECONNECT_INTERVAL_MAX: Duration = Duration::from_secs(10);
@@ -283,8 +283,8 @@ impl UnaryChannel {
     ) {
         match error {
             TransportError::Broken { .. } => self.discard(connection),
-            // A store reports its errors in the response, so this may be a proxy or another server.
-            // PD does use statuses, and the core judges those.
+            // A store reports its errors in the response, so a status may come from a proxy or
+            // another server. PD does send statuses, and the core decides when to reconnect to PD.
             TransportError::Status { .. } if to_store => self.reconnect(),
             TransportError::Deadline { .. } => self.on_timeout(connection, sent_at.elapsed()),
             _ => {}
@@ -342,6 +342,7 @@ impl UnaryChannel {
             // The caller may have given up.
             let _ = sender.send(connected);
             if starts_idle_watch {
+                // The watch may run for a long time, and must not keep the channel alive.
                 let channel = Arc::downgrade(&this);
                 drop(this);
                 Self::close_when_idle(channel).await;
@@ -379,6 +380,7 @@ impl UnaryChannel {
                     }
                 }
             };
+            // The sleep must not keep the channel and its connection alive.
             drop(this);
             tokio::time::sleep_until(check_at).await;
         }
@@ -407,7 +409,8 @@ impl UnaryChannel {
         let mut state = lock(&self.state);
         if state.uses(connection) {
             state.connection = None;
-            // An address that has worked stays the first: the others may be worse.
+            // If this IP address has served a call, the next attempt begins there again, because
+            // the host's other addresses may not work.
             if !connection.has_served() {
                 connection.path().skip_address();
             }

@@ -121,7 +121,8 @@ impl UnaryPool {
             _slot = acquired.map_err(|_| channel.unsent_error())?.ok();
         }
         channel.wait_until_open(deadline, set_connecting).await?;
-        // A slot often becomes free at the deadline, when the request before it times out.
+        // This checks the deadline again. A slot often becomes free only at the deadline, because
+        // the request that held the slot times out at about the same time.
         channel.claim_for_sending(claim, deadline)?;
 
         let queued = began.elapsed();
@@ -170,6 +171,8 @@ impl UnaryPool {
         (first..self.channels.len()).chain(0..first)
     }
 
+    /// The number of requests that hold a slot of a connection. Requests with a high priority hold
+    /// none, and do not count.
     fn in_flight(&self, index: usize) -> usize {
         self.slots_per_channel - self.channels[index].free_slots.available_permits()
     }

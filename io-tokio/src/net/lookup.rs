@@ -1,8 +1,8 @@
 //! Name lookups, one for each name at a time.
 //!
 //! Each attempt to connect looks its name up again, so that it follows a server that has moved. But
-//! a lookup can take longer than the attempt: glibc waits 5 s for a name server that is down. So the
-//! result of a slow lookup is kept, and serves the attempts whose own lookup is slow too.
+//! a lookup can take longer than the attempt: glibc waits 5 s for a name server that is down. So
+//! the result of a slow lookup is kept, and serves the attempts whose own lookup is slow too.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -133,6 +133,7 @@ impl NameLookups {
             began,
             result: result.shared(),
         });
+        // `names` is still locked, so the new thread can remove this entry only after this line.
         names.pending.insert(name.to_owned(), lookup.clone());
         Ok(lookup)
     }

@@ -145,12 +145,13 @@ fn is_local_error(status: &Status) -> bool {
     if status.source().is_some() {
         return true;
     }
-    let is_missing = |start: &&str| status.message().starts_with(start);
+    let message_starts_with = |start: &&str| status.message().starts_with(start);
     match status.code() {
         Code::Cancelled => true,
-        // tonic also uses this code for HTTP status 404, which means the same.
+        // tonic also uses this code for HTTP status 404, which also means that the server lacks the
+        // method.
         Code::Unimplemented => false,
-        _ => NO_STATUS.iter().any(is_missing),
+        _ => NO_STATUS.iter().any(message_starts_with),
     }
 }
 

@@ -16,7 +16,7 @@ use futures_util::{Stream, stream};
 #[derive(Debug, Default)]
 pub(crate) struct Writer {
     waker: AtomicWaker,
-    /// Whether a message has been queued since the last poll.
+    /// Whether [`wake`](Self::wake) has been called since the last poll.
     woken: AtomicBool,
     over: AtomicBool,
 }

@@ -114,7 +114,8 @@ impl Connection {
         let keepalive = Keepalive::new(config, shared.calls.clone(), path);
         let (transport, preface) = Transport::new(stream, keepalive);
 
-        // Only whole frames show a call's progress, which matters on a slow link.
+        // A call receives data only when a whole frame has arrived. On a slow link, a large frame
+        // would hide the call's progress, so a smaller window also has smaller frames.
         let frame_bytes =
             (window_bytes / FRAMES_PER_WINDOW).clamp(FRAME_BYTES_MIN, FRAME_BYTES_MAX);
         let started = Builder::new(shared.tasks.clone())
@@ -133,7 +134,7 @@ impl Connection {
             Ok((sender, dispatch)) => {
                 let calls = shared.calls.clone();
                 shared.tasks.spawn(async move {
-                    // Each call gets the error of the connection.
+                    // The result is not needed, because hyper passes the error to each open call.
                     drop(dispatch.await);
                     calls.on_draining();
                 });

@@ -83,6 +83,8 @@ impl Transport {
         };
 
         self.keepalive.on_error(&error);
+        // The handshake gets the original error, because `ConnectFailure` classifies an error by
+        // the type of its cause. hyper gets a copy of the kind and the text.
         let copy = io::Error::new(error.kind(), error.to_string());
         self.end_preface(Err(error));
         Poll::Ready(Err(copy))

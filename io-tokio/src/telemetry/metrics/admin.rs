@@ -105,6 +105,8 @@ impl GcWorkers {
     }
 
     fn advance(&self, series: &Series, to: Timestamp) {
+        // The lock is held during the update. Otherwise the last worker could stop in between, and
+        // the update would keep the gauge again after its release.
         let workers = lock(&self.0);
         if *workers > 0 {
             series.update(&SAFE_POINT, [], |current| current.max(unix_seconds(to)));
@@ -115,7 +117,8 @@ impl GcWorkers {
 pub(super) fn on_event(series: &Series, workers: &GcWorkers, event: &Event) {
     let result = match *event {
         Event::GcSafePoint { collected, .. } => {
-            // Before the first round, an alert on its age would fire at once.
+            // Before the first round, `collected` is zero. With that value, an alert on the age of
+            // the safe point would fire at once.
             if !collected.is_zero() {
                 workers.advance(series, collected);
             }
@@ -133,7 +136,8 @@ pub(super) fn on_event(series: &Series, workers: &GcWorkers, event: &Event) {
     series.count(&ROUNDS, [result], 1);
 }
 
-/// Keeps the counters of rounds, which are rarer than a usual idle timeout.
+/// Keeps the recorder from removing the counters of rounds as idle. The interval between rounds is
+/// longer than a usual idle timeout.
 pub(super) fn keep_alive(series: &Series) {
     for result in ["ok", "blocked", "error"] {
         series.count(&ROUNDS, [result], 0);

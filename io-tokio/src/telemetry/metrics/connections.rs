@@ -130,7 +130,8 @@ struct ConnectionHistory {
 impl ConnectionHistory {
     /// Counts the requests that have ended since the last reading as retired. Returns their number.
     fn retire_ended(&mut self, reading: &ConnectionReading) -> u64 {
-        // A frame may have been taken since the reading, or not be counted yet.
+        // The reading and `tracked` are not taken under one lock, so either of them may lack the
+        // newest frame. The subtractions therefore saturate.
         let ended = self.tracked.saturating_sub(reading.in_flight as u64);
         let newly_ended = ended.saturating_sub(self.retired);
         self.retired += newly_ended;
@@ -199,7 +200,8 @@ impl PoolMeter {
                 self.on_connected(now, conn, began, is_ok)
             }
             PoolEvent::Broken { conn } => lock(&self.history).connections[conn].is_broken = true,
-            // One task receives, and owns the stream.
+            // One task both owns the stream and receives from it, so each panic gets the label of
+            // client-go's receive loop.
             PoolEvent::Panicked => series.count(&PANICS, ["batch-recv-loop"], 1),
             PoolEvent::Recycled(began) => series.time(&RESET, [], now.since(began)),
         }
