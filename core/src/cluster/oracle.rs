@@ -153,6 +153,7 @@ impl TimestampSource {
             let mut call = Call::new(&io, &once, budget::UNLIMITED);
             let _ = this.timestamp(&mut call).await;
         };
+        // `join` starts the refresh as a task. The dropped future would only wait for it.
         drop(self.refreshes.join(io, "refresh_timestamp", (), refresh));
         now + lag
     }

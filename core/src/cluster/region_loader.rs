@@ -377,7 +377,10 @@ impl RegionLoader {
 
     /// Loads a region from one of PD's followers. `None`: query the leader instead.
     async fn load_from_follower(&self, call: &Call<'_>, key: &Key) -> Option<Arc<CachedRegion>> {
-        let found = self.decode(self.pd.region_from_follower(call, key).await?)?;
+        let found = {
+            let region = self.pd.region_from_follower(call, key).await?;
+            self.decode(region)?
+        };
         let mode = InsertMode {
             invalidate_old: true,
             from_pd_leader: false,
@@ -696,7 +699,8 @@ impl RegionLoader {
             ..RegionData::default()
         };
         let current: Vec<RegionData> = current.iter().map(data).collect();
-        // The regions are built of the peers on stores that are known; PD need not even be up.
+        // The cached regions get only the peers on known stores, so this works while PD is down.
+        // The other stores are resolved in the background.
         let table = &self.stores.table;
         let unknown = current
             .iter()

@@ -43,6 +43,7 @@ impl Cluster {
         region.set_flag(Flag::LacksReplica);
         regions.push(region.clone());
         if regions.len() > 1 {
+            // The first region has scheduled the round already.
             return;
         }
         drop(regions);

@@ -1,7 +1,8 @@
 //! Trivial reads that show whether a replica responds, and which replica leads its region.
 //!
-//! A request that waits is not used for this: it may be expensive, the other replica may hang too,
-//! and a write that it has received would be undetermined.
+//! The client does not send a waiting request of the application to another replica for this
+//! purpose. That request may be expensive, and the other replica may hang too. If the request is a
+//! write, its outcome would then be undetermined.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -173,7 +174,7 @@ impl StoreMonitor {
     fn test_read_command(&self, region: &CachedRegion) -> Command {
         let codec = self.pd.codec();
         // Without a keyspace, a store with API v2 refuses all keys but TiDB's, which begin with one
-        // of these letters. It does so before it checks whether it leads.
+        // of these letters. The store checks the key before it checks whether it leads the region.
         let mut prefixes = [b"m", b"t"].into_iter().map(|it| Bytes::from_static(it));
         let prefix = prefixes.find(|prefix| region.contains(prefix));
         let key = prefix.unwrap_or_else(|| region.start().as_bytes().clone());

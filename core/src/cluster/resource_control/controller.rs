@@ -39,8 +39,8 @@ pub(crate) struct ResourceGroups {
     client_id: OnceLock<u64>,
     pd: Arc<PdClient>,
     call_options: Arc<CallOptions>,
-    /// The request for tokens in flight. Its result is whether PD has responded in time.
-    token_requests: Arc<Flights<(), bool>>,
+    /// The request for tokens in flight.
+    token_requests: Arc<Flights<(), TokenRequestOutcome>>,
     /// The load of the groups and costs in flight.
     lists: Arc<Loads<(), Result<()>>>,
 }
@@ -126,6 +126,7 @@ impl ResourceGroups {
             let refused = match Units::take(group, work, predicted, now, limit) {
                 Ok((units, wait)) => {
                     if group.lock().is_low(now) {
+                        // The token request continues in the background.
                         drop(self.request_tokens(io));
                     }
                     if may_wait && !wait.is_zero() {
@@ -137,10 +138,11 @@ impl ResourceGroups {
             };
 
             // Other requests may have used up the tokens that PD granted for this one.
+            let last_began = refused.completed_request_began;
             let may_get_more =
-                group.lock().has_reserve() && now < retry_deadline && refused.requested_at < now;
+                group.lock().has_reserve() && now < retry_deadline && last_began < now;
             // The first token request may have been sent before this request was counted.
-            let pd_knows_demand = has_requested && refused.requested_at >= began;
+            let pd_knows_demand = has_requested && last_began >= began;
             let is_exhausted = pd_knows_demand && !may_get_more;
             if is_exhausted || refused.next_request_at >= wait_deadline {
                 return Err(Error::Throttled {
@@ -182,7 +184,9 @@ impl ResourceGroups {
             let check_at = covered_at.max(Some(earliest));
             match until(io, check_at, Why::RequestUnits, &mut request).await {
                 Err(Error::DeadlineExceeded(_)) => {}
-                ended => return Ok(ended?.map(|_| TokenWaitEnd::RequestEnded)?),
+                Err(error) => return Err(error),
+                Ok(Err(dropped)) => return Err(dropped.into()),
+                Ok(Ok(_)) => return Ok(TokenWaitEnd::RequestEnded),
             }
         }
     }
@@ -266,7 +270,7 @@ impl ResourceGroups {
             }
             groups.is_reporting.store(false, Ordering::Release);
             // Without a response, the cached state is kept.
-            if groups.request_tokens(&io).await != Ok(true) {
+            if groups.request_tokens(&io).await != Ok(TokenRequestOutcome::Succeeded) {
                 return;
             }
             let deadline = io.now() + grace_period(&groups.call_options.config);
@@ -294,17 +298,17 @@ impl ResourceGroups {
     }
 
     /// Reports the groups' consumption to PD and gets tokens, once for all concurrent callers.
-    /// Starts at once, and continues if the future is dropped. Returns `false` if PD has failed.
+    /// Starts at once, and continues if the future is dropped.
     fn request_tokens(
         self: &Arc<Self>,
         io: &Io<'_>,
-    ) -> impl Future<Output = Result<bool, Dropped>> + use<> {
+    ) -> impl Future<Output = Result<TokenRequestOutcome, Dropped>> + use<> {
         let groups = self.clone();
         self.token_requests
             .join(io, "acquire_token_buckets", (), move |io| async move {
                 let parts = groups.begin_due_requests(io.now());
                 if parts.is_empty() {
-                    return true;
+                    return TokenRequestOutcome::Succeeded;
                 }
                 let request = TokenBucketsRequest {
                     requests: parts.iter().map(|part| part.request.clone()).collect(),
@@ -333,14 +337,13 @@ impl ResourceGroups {
         parts
     }
 
-    /// Sends a request for tokens, and applies the result to its groups. Returns whether PD has
-    /// responded in time.
+    /// Sends a request for tokens, and applies the result to its groups.
     async fn exchange(
         self: Arc<Self>,
         io: &Io<'_>,
         request: TokenBucketsRequest,
         parts: Vec<GroupRequest>,
-    ) -> bool {
+    ) -> TokenRequestOutcome {
         let groups = self.clone();
         let sent = Arc::<Flight<_>>::default();
         sent.spawn(io, "acquire_token_buckets", async move |io| {
@@ -364,7 +367,7 @@ impl ResourceGroups {
                     self.on_late_result(&io, began, &parts, responses);
                 }
             });
-            return false;
+            return TokenRequestOutcome::Failed;
         };
 
         for GroupRequest { group, request } in &parts {
@@ -373,7 +376,11 @@ impl ResourceGroups {
                 Err(_) => group.lock().on_request_failed(io.now(), request),
             }
         }
-        responses.is_ok()
+        if responses.is_ok() {
+            TokenRequestOutcome::Succeeded
+        } else {
+            TokenRequestOutcome::Failed
+        }
     }
 
     /// Applies a result that arrived after its timeout. A slow PD has still counted the
@@ -402,6 +409,15 @@ impl ResourceGroups {
         // The periodic report reloads the settings only after a response in time.
         drop(self.list(io));
     }
+}
+
+/// The result of [`ResourceGroups::request_tokens`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TokenRequestOutcome {
+    /// PD has responded in time, or no group needed a request.
+    Succeeded,
+    /// The request has failed, or its response is late.
+    Failed,
 }
 
 /// The event that has ended a wait for tokens.

@@ -93,7 +93,7 @@ pub(crate) struct OutOfTokens {
     /// The time until enough tokens have accrued, if PD grants none.
     pub(crate) wait: Duration,
     /// Start time of the last completed request to PD. A request in flight may still bring tokens.
-    pub(crate) requested_at: Instant,
+    pub(crate) completed_request_began: Instant,
     /// The earliest time of the next request to PD.
     pub(crate) next_request_at: Instant,
     /// The number of tokens that the request needs.
@@ -140,7 +140,7 @@ impl GroupLimiter {
         taken.map_err(|wait| OutOfTokens {
             wait,
             tokens,
-            requested_at: self.completed_request_began,
+            completed_request_began: self.completed_request_began,
             next_request_at: planned.unwrap_or(now),
         })
     }
@@ -401,7 +401,7 @@ mod tests {
         // The tokens of a refused request are requested in full, regardless of the average.
         let refused = group.take(at(15_000), 1000.0, PERIOD).unwrap_err();
         assert_eq!(
-            (refused.wait, refused.requested_at),
+            (refused.wait, refused.completed_request_began),
             (Duration::MAX, at(15_000))
         );
         let before = group.bucket.available(at(20_000));
@@ -416,14 +416,14 @@ mod tests {
         let refused = |group: &mut GroupLimiter, ms| group.take(at(ms), 500.0, PERIOD).unwrap_err();
         refused(&mut group, 10);
         group.token_request(at(10)).unwrap();
-        assert_eq!(refused(&mut group, 20).requested_at, at(0));
+        assert_eq!(refused(&mut group, 20).completed_request_began, at(0));
         group.on_grant(at(30), Some(&granted(0.0, 0)));
-        assert_eq!(refused(&mut group, 30).requested_at, at(10));
+        assert_eq!(refused(&mut group, 30).completed_request_began, at(10));
         let request = group.token_request(at(30)).unwrap();
-        assert_eq!(refused(&mut group, 30).requested_at, at(10));
+        assert_eq!(refused(&mut group, 30).completed_request_began, at(10));
         group.on_request_failed(at(40), &request);
         let refused = group.take(at(40), 5000.0, PERIOD).unwrap_err();
-        assert_eq!(refused.requested_at, at(30));
+        assert_eq!(refused.completed_request_began, at(30));
     }
 
     #[test]
