@@ -63,7 +63,8 @@ impl Latches {
         mut keys: Vec<Key>,
     ) -> Result<Latched> {
         if keys.len() > self.newest_max {
-            // So large a commit would block all other commits for too long.
+            // A commit with this many keys takes no latches, because it would block the other
+            // commits for too long.
             keys.clear();
         }
         self.check(&keys, start_ts)?;

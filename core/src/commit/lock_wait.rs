@@ -68,8 +68,9 @@ pub(super) struct WaitingCommit {
 /// The behaviour of a commit while it waits for a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rule {
-    /// Fails before the commit is stopped: the rejected key settles an undetermined commit, so its
-    /// locks can be removed.
+    /// Fails before the progress timeout stops the commit. The error names the rejected key. If the
+    /// commit is undetermined, the committer looks up the outcome on that key, and can then remove
+    /// the commit's locks.
     Fail,
     /// Sends no heartbeats. Others can roll it back within seconds; if none does, it continues.
     LetExpire,

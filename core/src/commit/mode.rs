@@ -34,7 +34,8 @@ pub(super) struct Exclusions {
     pub(super) has_refuted_assertion: bool,
     /// The transaction is serializable, and validates its reads after the prewrites.
     pub(super) validates_reads: bool,
-    /// `settle` would need its `max_commit_ts`, and the token was taken before that was known.
+    /// The application took the commit token before the commit's `max_commit_ts` was known, and
+    /// `settle` would need that timestamp in the token.
     pub(super) has_early_token: bool,
 }
 
@@ -189,13 +190,14 @@ impl PrewriteProgress {
 
     /// The result, once all prewrites have succeeded.
     pub(super) fn outcome(&self) -> PrewriteOutcome {
-        match self.committed_at {
-            Some(commit_ts) => PrewriteOutcome::Committed(commit_ts, CommitMode::OnePhase),
-            None if self.modes.async_commit => {
-                PrewriteOutcome::Committed(self.min_commit_ts, CommitMode::Async)
-            }
-            None if self.one_phase_lost => PrewriteOutcome::LockedOrCommitted,
-            None => PrewriteOutcome::Locked,
+        if let Some(commit_ts) = self.committed_at {
+            PrewriteOutcome::Committed(commit_ts, CommitMode::OnePhase)
+        } else if self.modes.async_commit {
+            PrewriteOutcome::Committed(self.min_commit_ts, CommitMode::Async)
+        } else if self.one_phase_lost {
+            PrewriteOutcome::LockedOrCommitted
+        } else {
+            PrewriteOutcome::Locked
         }
     }
 }

@@ -54,7 +54,8 @@ impl Committer {
         let modes = self.choose_modes(call).await;
         let min_commit_ts = self.min_commit_ts(call, modes).await?;
 
-        // After all waits, which would otherwise use up the lock TTL and the safe window.
+        // The plan is made after all waits, because they would otherwise use up the lock TTL and
+        // the safe window.
         let mut plan = self.plan_prewrites(call, modes, min_commit_ts);
         if modes.by_prewrites() {
             self.allow_commit_by_prewrites(&mut plan, call.config().txn.safe_window)?;

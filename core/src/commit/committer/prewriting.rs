@@ -46,17 +46,21 @@ impl Committer {
             };
 
             let is_past_deadline = self.deadline.is_some_and(|deadline| call.now() >= deadline);
-            let event = match self.point.forbid() {
-                Ok(()) => CommitEvent::PrewriteFailed(error),
-                // The caller has stopped waiting with an undetermined commit. Finish it, or its
-                // locks stay until they expire. As unattended work, it has a time limit.
-                Err(_) if is_past_deadline && !is_resend => {
-                    call = call.step(budget::PREWRITE_MS).with_deadline(None);
-                    is_resend = true;
-                    self.point.repeat_prewrites();
-                    continue;
-                }
-                Err(_) => boxed(self.outcome_after_failure(&call, error)).await,
+            let may_be_committed = self.point.forbid().is_err();
+            if may_be_committed && is_past_deadline && !is_resend {
+                // The caller has stopped waiting with an undetermined commit. This task finishes
+                // the commit, because its locks would otherwise stay until they expire. As
+                // unattended work, the task has a time limit.
+                call = call.step(budget::PREWRITE_MS).with_deadline(None);
+                is_resend = true;
+                self.point.repeat_prewrites();
+                continue;
+            }
+
+            let event = if may_be_committed {
+                boxed(self.outcome_after_failure(&call, error)).await
+            } else {
+                CommitEvent::PrewriteFailed(error)
             };
             let ended = (event, progress.modes.mode());
             return plant!(FailAfterLostOnePhase => planted::definite(ended), else ended);
@@ -105,7 +109,8 @@ impl Committer {
     /// Determines the outcome of failed prewrites whose lost attempts may have committed. The store
     /// that rejected a key has its record, and blocks the attempts that may still arrive.
     async fn outcome_after_failure(&self, call: &Call<'_>, error: Error) -> CommitEvent {
-        // The error for a lost lock names no key. Without the primary there is no commit.
+        // The error for a lost lock names no key, so the primary is looked up instead. If the
+        // primary is rolled back, the transaction cannot commit.
         let primary =
             matches!(error, Error::Restart { .. }).then(|| self.input.mutations.primary_key());
         let outcome = match prewrite::refused_key(&error).or(primary.as_ref()) {

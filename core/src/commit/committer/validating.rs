@@ -46,7 +46,8 @@ impl Committer {
     /// Fails with a write conflict if a read has changed by the commit timestamp `at`.
     pub(super) async fn validate(self: &Arc<Self>, call: &Call<'_>, at: Timestamp) -> Result<()> {
         plant!(boxed(planted::validate(self, call, at)).await);
-        // A new reader: a transaction that the old reader has pushed may have committed below `at`.
+        // The validation needs a new reader. The old reader bypasses the locks of the transactions
+        // that it has pushed, and such a transaction may have committed below `at`.
         let reader = self
             .input
             .reads

@@ -92,7 +92,8 @@ impl BatchWork for Flush<'_> {
 
     fn weight(&self, item: usize) -> usize {
         if self.is_first && item == self.mutations.primary() {
-            // The primary gets a batch of its own: if one key is blocked, TiKV locks the others.
+            // If one key of a flush request is blocked, TiKV still locks the other keys of that
+            // request. So the primary gets a batch of its own.
             return self.config.commit_batch_bytes;
         }
         Mutations::weight(&self.mutations.items()[item])
