@@ -70,7 +70,8 @@ impl MemBuffer {
         })
     }
 
-    /// The position that `snapshot` shows.
+    /// Returns the position in the value log that `snapshot` shows. Fails if the snapshot is no
+    /// longer valid.
     pub(super) fn check_snapshot(&self, snapshot: &BufferSnapshot) -> Result<RecordIndex> {
         if !self.is_valid(snapshot) {
             return Err(Error::invalid_argument(
@@ -84,7 +85,7 @@ impl MemBuffer {
     /// The newest record of an entry that is older than `position`.
     pub(super) fn record_at(&self, id: EntryId, position: RecordIndex) -> Option<RecordIndex> {
         let mut head = self.table.slot(id).head;
-        // "No record" is the largest position.
+        // `NO_RECORD` is the largest position, so the end of the chain also enters the loop.
         while head >= position {
             if head == super::table::NO_RECORD {
                 return None;

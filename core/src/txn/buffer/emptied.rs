@@ -10,7 +10,8 @@ const RANGES_MAX: usize = 16;
 /// Ranges without a row in the union of the buffer and one version.
 pub(super) struct EmptiedRanges {
     version: Timestamp,
-    /// No two of them touch. The one that has changed last comes last.
+    /// No two ranges overlap or adjoin. They are in the order of their last change, so that `push`
+    /// drops the range that has been unchanged for the longest time.
     ranges: Vec<KeyRange>,
 }
 

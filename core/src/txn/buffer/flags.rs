@@ -177,7 +177,8 @@ pub enum Assertion {
 /// One change of a key's flags (client-go: `kv.FlagsOp`).
 ///
 /// No operation clears `PREWRITE_ONLY`, `IGNORED_IN_2PC`, `READABLE`, `NEWLY_INSERTED` or
-/// `PREVIOUS_PRESUME_NOT_EXISTS`: they last as long as the entry.
+/// `PREVIOUS_PRESUME_NOT_EXISTS`. Like all flags that are not [persistent](KeyFlags::persistent),
+/// they are cleared when the key's first value is undone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 #[doc(alias = "FlagsOp")]

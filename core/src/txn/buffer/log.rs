@@ -15,7 +15,7 @@ pub(super) struct ValueLog {
     values: Arena,
     /// Bytes of all values, replaced ones included.
     value_bytes: usize,
-    /// Records below are shared with readers, and so are never overwritten.
+    /// The records below this position are shared with readers, and so are never overwritten.
     sealed: RecordIndex,
     discarded: bool,
 }
@@ -108,9 +108,11 @@ impl ValueLog {
 
     /// The value at `at`, empty for a deletion; `None` once the values are discarded.
     pub(super) fn value(&self, at: RecordIndex) -> Option<&[u8]> {
+        if self.discarded {
+            return None;
+        }
         let record = self.record(at);
         match record.value_len() {
-            _ if self.discarded => None,
             0 => Some(&[]),
             len => Some(self.values.slice(record.offset, len)),
         }
@@ -118,9 +120,11 @@ impl ValueLog {
 
     /// As [`ValueLog::value`], but returns an owned value.
     pub(super) fn value_bytes(&self, at: RecordIndex) -> Option<Bytes> {
+        if self.discarded {
+            return None;
+        }
         let record = self.record(at);
         match record.value_len() {
-            _ if self.discarded => None,
             0 => Some(Bytes::new()),
             len => Some(self.values.bytes(record.offset, len)),
         }

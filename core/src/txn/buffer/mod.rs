@@ -241,13 +241,16 @@ impl MemBuffer {
         self.size
     }
 
-    /// Whether there is something to commit: a write or a persistent flag that was not undone
-    /// (client-go: `Dirty`). Once true it stays so until [`MemBuffer::reset`].
+    /// Whether there may be something to commit (client-go: `Dirty`).
+    ///
+    /// The buffer becomes dirty with a write or a flag update outside of all stages, with a
+    /// persistent flag, and when the outermost stage is released with writes. It stays dirty until
+    /// [`MemBuffer::reset`] or a flush, even if the writes are reverted.
     pub fn is_dirty(&self) -> bool {
         self.dirty
     }
 
-    /// Whether a key may be deleted.
+    /// Whether a deletion was ever written. It may have been replaced or undone since.
     pub(crate) fn has_deletions(&self) -> bool {
         self.has_deletions
     }

@@ -1,8 +1,8 @@
 //! Undoing writes: stages, checkpoints, and the history they keep.
 //!
 //! Undoing a value gives the key its previous one. Undoing a key's first value leaves its
-//! persistent flags, or a dead entry. Flags written in a stage on a key that had a value or flags
-//! before therefore stay, as in client-go: undoing a statement does not release its locks.
+//! persistent flags, or a dead entry. In all other cases, the flags that were written in a stage
+//! stay. This is as in client-go: undoing a statement does not release its locks.
 
 use super::MemBuffer;
 use super::iter::Entry;
@@ -224,6 +224,10 @@ impl MemBuffer {
     }
 
     /// Clears the buffer, and keeps its limits (client-go: `Reset`).
+    ///
+    /// This also clears the flags that record the locks of a pessimistic transaction. A rollback
+    /// then leaves those locks until they expire, and a commit of later writes fails. To undo the
+    /// writes of a transaction, [revert to](Self::revert_to) a checkpoint instead.
     pub fn reset(&mut self) {
         self.take_writes();
     }

@@ -14,8 +14,8 @@ pub(crate) struct UndoMark {
 }
 
 impl UndoMark {
-    /// The same mark for a reader that may also copy later writes: every undo from now on affects
-    /// it.
+    /// Returns the same mark for a reader that may also copy later writes. Every undo from now on
+    /// affects the returned mark.
     pub(crate) fn with_later_writes(self) -> Self {
         UndoMark {
             end: RecordIndex::MAX,
@@ -28,7 +28,8 @@ impl UndoMark {
         self.end == RecordIndex::MAX
     }
 
-    /// A later mark, which also covers the writes of this one. Those must not have been undone.
+    /// Returns `later`, extended so that it also covers the writes of this mark. The writes of this
+    /// mark must not have been undone.
     pub(crate) fn and(self, later: Self) -> Self {
         UndoMark {
             end: self.end.max(later.end),
