@@ -6,7 +6,8 @@ use super::tuning::TURN_KEYS_MAX;
 use super::turns::{CallKind, Lane};
 use crate::base::Key;
 
-/// The most busy keys that an attempt looks for. A second one shows that it has several.
+/// The maximum number of busy keys that an attempt looks for. Two are enough to know that the
+/// attempt has several.
 const BUSY_KEYS_MAX: usize = 2;
 
 /// The keys of a call's last attempt. The next one probably has the same.
@@ -21,8 +22,8 @@ pub(crate) struct ContendedKeys {
 }
 
 impl ContendedKeys {
-    /// The order in which the next attempt locks them. If the busy key is not among them, the
-    /// call's keys change between attempts and any of them may be busy.
+    /// The order in which the next attempt locks the keys. If `all` does not contain the busy key,
+    /// the call's keys change between attempts, and any key may be busy.
     pub(crate) fn lock_plan(&self) -> LockPlan {
         if self.has_several_busy {
             return LockPlan::new(&self.all, None);
@@ -38,8 +39,8 @@ impl ContendedKeys {
                 self.all.iter().cloned().collect()
             }
             Lane::Exclusive | Lane::Shared => {
-                let is_contended = |key: &&Key| self.all.binary_search(key).is_ok();
-                let busy = self.busy.as_ref().filter(is_contended);
+                let is_in_attempt = |key: &&Key| self.all.binary_search(key).is_ok();
+                let busy = self.busy.as_ref().filter(is_in_attempt);
                 busy.or(self.all.first()).cloned().into_iter().collect()
             }
         }

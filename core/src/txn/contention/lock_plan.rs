@@ -18,7 +18,7 @@ const RANGE_SUFFIX: &[u8] = b"\0tikv-range-lock";
 pub(crate) struct LockPlan {
     /// The keys of each step, in order. The first has one key.
     pub(crate) steps: Vec<Vec<Key>>,
-    /// Whether it also waits for other transactions once it holds a key.
+    /// Whether the attempt also waits for other transactions once it holds a key.
     pub(crate) waits_for_all: bool,
 }
 
@@ -52,8 +52,9 @@ impl LockPlan {
 
 /// The key by whose lock the serializable calls that scan and write `range` take turns.
 ///
-/// It is not the start itself, which may be a row: its writers would have to wait, and
-/// `skip_locked` would skip it. The lock is never committed, so it leaves no record.
+/// The key is not the start of the range, because the start may be a row. The writers of that row
+/// would have to wait, and `skip_locked` would skip the row. The lock is never committed, so it
+/// leaves no record.
 pub(crate) fn key_of_range(range: &KeyRange) -> Key {
     [&range.start()[..], RANGE_SUFFIX].concat().into()
 }

@@ -7,8 +7,8 @@ use super::schedule::Schedule;
 use super::tuning::{
     BACKOFF_BASE_MAX, BACKOFF_BASE_MIN, BACKOFF_GROWTH, BACKOFF_MAX, BLIND_ATTEMPTS_MAX,
     BLIND_BACKOFF_FACTOR_MAX, BLIND_CONFLICTS_DIVISOR, BLIND_LOCKED_DIVISOR,
-    BLIND_LOCKING_ATTEMPTS, BLIND_LOSSES_MAX, BLIND_TIME_LOST_MAX, CONSTANT_BACKOFFS, HOLD_MAX,
-    HOLD_MIN, SHARED_GRACE, SLOW_BASE_MAX, SLOW_CONSTANT_BACKOFFS, SLOW_DOUBLINGS_MAX,
+    BLIND_LOCKING_ATTEMPTS, BLIND_STARVING_LOSSES, BLIND_TIME_LOST_MAX, CONSTANT_BACKOFFS,
+    HOLD_MAX, HOLD_MIN, SHARED_GRACE, SLOW_BASE_MAX, SLOW_CONSTANT_BACKOFFS, SLOW_DOUBLINGS_MAX,
 };
 use super::turns::{CallKind, Lane};
 use crate::base::{Instant, Random};
@@ -42,7 +42,7 @@ pub(crate) enum LossReason {
     Conflict,
     /// Another transaction has locked one of its keys.
     Locked,
-    /// It has held its locks for too long, or so has the transaction that it waited for.
+    /// The call, or the transaction that it waited for, has held its locks for too long.
     Stalled,
     /// A read of a serializable attempt has changed.
     ReadChanged,
@@ -65,11 +65,11 @@ pub(super) enum KeyScope {
 /// The contention that a call has met. It only rises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum ContentionLevel {
-    /// It has lost no key and no turn to another call.
+    /// The call has lost no key and no turn to another call.
     None,
-    /// It has lost one, and waits for its turn from now on.
+    /// The call has lost a key or a turn, and waits for its turn from now on.
     Contended,
-    /// It is a blind write that keeps losing, and has given up its shared turn to lock.
+    /// The call is a blind write that keeps losing, and has given up its shared turn to lock.
     Starving,
 }
 
@@ -127,12 +127,12 @@ pub(crate) struct Retries {
     kind: CallKind,
     schedule: Schedule,
     scope: KeyScope,
-    /// Whether it locks however young it is.
+    /// Whether the call takes locks even before it is old.
     must_lock: bool,
     contention: ContentionLevel,
     /// The number of its losses in TiKV.
     losses: u32,
-    /// The number of its latest losses in a row that were to a lock.
+    /// The number of consecutive losses to a lock. Any other loss resets it.
     locks_met: u32,
     /// The number of its losses in attempts that lock.
     locking_losses: u32,
@@ -243,18 +243,19 @@ impl Retries {
         }
     }
 
-    /// Whether a blind write needs a lock. Age alone does not show that: these writes pass through
-    /// TiKV fastest without locks, and after a conflict a retry soon succeeds. But they never get a
-    /// key for which others wait in TiKV.
+    /// Whether a blind write needs a lock. Its age alone does not decide this: blind writes are
+    /// fastest without locks, and after a conflict a retry soon succeeds. But a write without a
+    /// lock never gets a key for which other transactions wait in TiKV.
     fn is_starving(&self, now: Instant) -> bool {
         if self.lane() != Lane::Shared {
             return false;
         }
         let has_used = |divisor| now >= self.schedule.since + self.schedule.timeout() / divisor;
         let has_lost_for_long = |first_loss| now >= first_loss + BLIND_TIME_LOST_MAX;
-        let loses_to_locks = self.locks_met >= BLIND_LOSSES_MAX
+        let loses_to_locks = self.locks_met >= BLIND_STARVING_LOSSES
             || (self.locks_met > 0 && has_used(BLIND_LOCKED_DIVISOR));
-        let keeps_losing = (self.losses >= BLIND_LOSSES_MAX && has_used(BLIND_CONFLICTS_DIVISOR))
+        let keeps_losing = (self.losses >= BLIND_STARVING_LOSSES
+            && has_used(BLIND_CONFLICTS_DIVISOR))
             || self.first_loss.is_some_and(has_lost_for_long);
         let has_few_attempts_left = self.losses >= BLIND_ATTEMPTS_MAX - BLIND_LOCKING_ATTEMPTS;
         loses_to_locks || keeps_losing || has_few_attempts_left

@@ -72,10 +72,12 @@ pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// The losses of a racing call before its backoff grows. Short backoffs keep a key in use among few
 /// clients, and long ones save the store's CPU time among many.
 pub(super) const CONSTANT_BACKOFFS: u32 = 3;
-/// The factor by which it then grows with each loss. Lost attempts take the store's CPU time.
+/// The factor by which the backoff then grows with each loss. Lost attempts take the store's CPU
+/// time.
 pub(super) const BACKOFF_GROWTH: u32 = 3;
-/// The losses before a slowly growing backoff grows: more than a few clients cause. A growing
-/// backoff starves the call that has failed most often, unless locks end its losses.
+/// The number of losses for which a slowly growing backoff stays constant. A few clients cause
+/// fewer losses than this. A growing backoff starves the call that has failed most often, unless
+/// locks end its losses.
 pub(super) const SLOW_CONSTANT_BACKOFFS: u32 = 7;
 /// The most time by which a slowly growing backoff is scaled. Its attempts include waits for locks.
 pub(super) const SLOW_BASE_MAX: Duration = Duration::from_millis(20);
@@ -84,8 +86,8 @@ pub(super) const SLOW_DOUBLINGS_MAX: u32 = 6;
 
 // Blind writes.
 
-/// The losses from which a blind write may be starving. Fewer happen by chance.
-pub(super) const BLIND_LOSSES_MAX: u32 = 4;
+/// The number of losses from which a blind write may be starving. Fewer losses happen by chance.
+pub(super) const BLIND_STARVING_LOSSES: u32 = 4;
 /// The maximum backoff of a blind write, as a multiple of its base. It is small, since the write
 /// holds a share of the turn meanwhile.
 pub(super) const BLIND_BACKOFF_FACTOR_MAX: u32 = 4;
@@ -94,7 +96,8 @@ pub(super) const BLIND_BACKOFF_FACTOR_MAX: u32 = 4;
 pub(super) const BLIND_LOCKED_DIVISOR: u32 = 10;
 /// The share after which conflicts count as starvation. It is large, since a retry soon succeeds.
 pub(super) const BLIND_CONFLICTS_DIVISOR: u32 = 2;
-/// The time after its first loss from which it is starving, which bounds a call without a timeout.
+/// The time after its first loss from which a blind write is starving. This also applies to a call
+/// without a timeout.
 pub(super) const BLIND_TIME_LOST_MAX: Duration = Duration::from_secs(2);
 /// The documented limit of a blind write without a timeout. `transact` has none.
 pub(super) const BLIND_ATTEMPTS_MAX: u32 = 100;
@@ -113,8 +116,8 @@ pub(crate) const LOCKED_VALUES_MAX: usize = 16;
 /// The time after which an attempt that waits for a further key first looks at that key's lock. It
 /// may be in a deadlock that TiKV does not detect.
 pub(crate) const FIRST_LOCK_CHECK: Duration = Duration::from_millis(50);
-/// The wait for a lock that gives a client priority in TiKV, and the time for which it does. That
-/// ends soon, or one client's backlog would stop all others.
+/// A wait for a lock of at least this time gives a client priority in TiKV, for the same time
+/// again. The priority ends soon, or one client's backlog would stop all other clients.
 pub(super) const PRIORITY_TIME: Duration = Duration::from_millis(100);
 /// An older timestamp of a call's arrival is not used for its locks, since GC might pass it.
 pub(super) const ARRIVAL_AGE_MAX: Duration = Duration::from_secs(60);

@@ -50,9 +50,11 @@ pub(super) struct TurnWait {
 impl TurnWait {
     /// The time at which the call looks at the queues again, or `None` if it stops waiting now.
     ///
-    /// It stops if one turn blocks it for much longer than its lock timeout. It also stops if it
-    /// has waited for the least hold and finds its keys free. A call before it then waits for
-    /// another key, and no hold of its own keys would end that wait.
+    /// The call stops waiting if one turn blocks it for `HOLD_MIN` longer than its lock timeout.
+    ///
+    /// It also stops if it has waited for `HOLD_MIN` and no call has the turn of its keys. In that
+    /// case, a call ahead of it in the queue is waiting for another key. No turn of this call's
+    /// keys exists whose expiry would end the wait.
     pub(super) fn next_check(self, current: Option<CurrentTurn>, now: Instant) -> Option<Instant> {
         let blocked_from = match current {
             Some(turn) => self

@@ -111,8 +111,8 @@ impl AttemptMachine {
         self.retries.follow_group(kind, schedule);
     }
 
-    /// Whether its locks may have the timestamp of its arrival, which puts them ahead in TiKV's
-    /// queue. `max_age` is the age up to which a transaction may write.
+    /// Whether the call may lock with the timestamp of its arrival, which puts its requests ahead
+    /// in TiKV's queue. `max_age` is the age up to which a transaction may write.
     pub(crate) fn may_lock_as_of_arrival(&self, max_age: Duration, now: Instant) -> bool {
         let schedule = self.retries.schedule();
         let is_recent = now < schedule.since + ARRIVAL_AGE_MAX.min(max_age / ARRIVAL_AGE_DIVISOR);
@@ -344,7 +344,7 @@ impl AttemptMachine {
         }
         match position {
             Position::InTurn => self.start(approach, now),
-            // It has become old or late, which may change its lane and its rank.
+            // The call has become old or late, which may change its lane and its rank.
             Position::Waiting => self.join(now),
             Position::Released => (AttemptState::Leaving(approach, lane), AttemptStep::Leave),
         }
@@ -387,9 +387,9 @@ impl AttemptMachine {
         if self.is_for_range() {
             return (running, AttemptStep::Run(AttemptStart::UnderRangeLock));
         }
-        // The previous holder has kept the keys without a commit for nearly as long as this call
-        // may. This call may get stuck in the same way, and so may every other client that waits
-        // for them.
+        // In a stall, the previous holder has kept the keys without a commit for nearly the whole
+        // hold of this call. This call may get stuck in the same way, and so may every other client
+        // that waits for the keys.
         let hold = self.retries.hold(Lane::Exclusive);
         let is_stall =
             locks.was_released || locks.idle >= hold / STALL_DIVISOR * (STALL_DIVISOR - 1);
@@ -399,7 +399,8 @@ impl AttemptMachine {
             return self.retry(approach, LossReason::Stalled, None, turns, now);
         }
         if self.uses_start_ts && locks.has_newer_commit {
-            // It keeps its turn, so that no call of this client commits before its next request.
+            // The call keeps its turn, so that no other call of this client commits before the next
+            // lock request.
             let mut loss = AttemptLoss::new(LossReason::Conflict);
             loss.error = locks.last_conflict;
             return self.on_lost(approach, *loss, now);
@@ -415,8 +416,8 @@ impl AttemptMachine {
         now: Instant,
     ) -> Transition {
         match *error {
-            // The transaction itself does not need the lock of a range's key, so the wait must not
-            // fail it.
+            // The transaction itself does not need the lock of a range's key, so a failed wait for
+            // that lock must not fail the call.
             Error::Locked(_) if self.is_for_range() => self.retry(
                 approach,
                 LossReason::Stalled,

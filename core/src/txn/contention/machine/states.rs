@@ -19,15 +19,15 @@ pub(super) enum AttemptState {
     Committing(Approach),
     /// The call backs off after a lost attempt.
     BackingOff(LossReason),
-    /// It joins the queues of its keys in a lane.
+    /// The call joins the queues of its keys in a lane.
     Joining(Approach, Lane),
-    /// It waits there for its turn.
+    /// The call waits in those queues for its turn.
     Waiting(Approach, Lane),
-    /// It leaves the queues because it was released without a turn.
+    /// The call leaves the queues because it was released without a turn.
     Leaving(Approach, Lane),
-    /// It locks its keys in TiKV.
+    /// The call locks its keys in TiKV.
     Locking(Approach),
-    /// It makes no further attempt.
+    /// The call makes no further attempt.
     Ended,
 }
 
@@ -140,8 +140,8 @@ pub(crate) enum AttemptStart {
 pub(crate) enum CommitLocks {
     /// It takes over the locks of the call.
     Own,
-    /// It fails at the lock of a busy key. It would never get a key for which other transactions
-    /// wait in TiKV.
+    /// The commit fails at the lock of a busy key. A wait would be useless: the commit would never
+    /// get a key for which other transactions wait in TiKV.
     FailIfBusy,
     /// It waits for the locks of other transactions, as any commit does.
     Wait,
@@ -159,11 +159,12 @@ pub(crate) struct Retry {
 /// The change of a call's turns after a loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TurnAction {
-    /// It keeps them during its backoff, since the next call would meet the same competitors.
+    /// The call keeps its turns during its backoff, since the next call would meet the same
+    /// competitors.
     Keep,
-    /// It leaves all queues.
+    /// The call leaves all queues.
     Leave,
-    /// It also ends the waits of the other calls for its key.
+    /// The call leaves all queues, and ends the waits of the other calls for its key.
     ReleaseAll,
 }
 
@@ -174,7 +175,8 @@ pub(crate) struct PreparedAttempt {
     pub(crate) locked_at: Option<Instant>,
     pub(crate) writes: AttemptWrites,
     /// Whether the closure has read its start timestamp, although the call's locks have found a
-    /// newer commit. It may rely on one timestamp being both its snapshot and its id in TiKV.
+    /// newer commit. The closure may assume that one timestamp is both the transaction's snapshot
+    /// and its id in TiKV.
     pub(crate) has_wrong_start_ts: bool,
     /// Whether it has a timeout of its own or may not retry, which limits its wait for a lock.
     pub(crate) has_own_limits: bool,
@@ -185,7 +187,7 @@ pub(crate) struct PreparedAttempt {
 pub(crate) struct GrantedLocks {
     /// Whether a stall has released the call from its queue while it waited for them.
     pub(crate) was_released: bool,
-    /// The part of that wait in which nothing was committed on the keys.
+    /// The part of the wait for the locks in which nothing was committed on the keys.
     pub(crate) idle: Duration,
     /// Whether a key was committed after the timestamp of the lock requests.
     pub(crate) has_newer_commit: bool,

@@ -46,8 +46,8 @@ pub(crate) struct Claim {
 pub(crate) enum Position {
     Waiting,
     InTurn,
-    /// It has neither the turn nor a position. A turn has exceeded its hold, or its call has ended
-    /// the waits of all others.
+    /// The call has no turn, and is no longer in the queues. Either a turn has exceeded its hold,
+    /// or another call has ended all waits for the key.
     Released,
 }
 
@@ -182,10 +182,9 @@ impl TurnQueues {
 
     /// The times of the turns of these keys; `None` if all keys are free.
     pub(super) fn current_turn(&self, keys: &[Key]) -> Option<CurrentTurn> {
-        Some(CurrentTurn {
-            began: self.holders(keys).map(|holder| holder.began).max()?,
-            limit: self.holders(keys).map(|holder| holder.limit).min()?,
-        })
+        let began = self.holders(keys).map(|holder| holder.began).max()?;
+        let limit = self.holders(keys).map(|holder| holder.limit).min()?;
+        Some(CurrentTurn { began, limit })
     }
 
     /// Moves the limit of a call's turn of one key. Returns `false` if it does not have that turn.
@@ -234,7 +233,10 @@ impl TurnQueues {
         queue.cause.as_deref().cloned()
     }
 
-    /// Removes a call with this `timeout`. `has_succeeded`: its turn has led to a commit or a lock.
+    /// Removes a call from the queues of its keys.
+    ///
+    /// `has_succeeded` is whether the call's turn has led to a commit or a lock. The call's
+    /// `timeout` decides whether a shared turn was too slow.
     pub(super) fn leave(
         &mut self,
         id: u64,
