@@ -62,6 +62,7 @@ impl KeyQueues {
         if queue.is_empty() {
             queues.remove(key);
         }
+        // A waker runs code of the executor, which must not run under the lock.
         drop(queues);
         if let Some(waker) = head_waker {
             waker.wake();

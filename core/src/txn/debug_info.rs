@@ -68,8 +68,10 @@ struct RecordPrinter {
 
 impl RecordPrinter {
     fn bytes(&self, bytes: &[u8]) -> String {
+        if self.is_redacted {
+            return "?".into();
+        }
         match bytes.len() {
-            _ if self.is_redacted => "?".into(),
             0..=BYTES_MAX => format!("\"{}\"", bytes.escape_ascii()),
             len => format!("\"{}\".. ({len} bytes)", bytes[..BYTES_MAX].escape_ascii()),
         }

@@ -73,7 +73,8 @@ impl Stats {
     }
 }
 
-/// The statistics of calls. `Display` prints the nonzero values on one line, by client-go's names.
+/// The statistics of calls. `Display` prints the main values on one line, by client-go's names, and
+/// leaves out those that are zero.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct StatsReport {

@@ -17,8 +17,8 @@ use crate::task::{KeyQueues, QueuePermit};
 /// The shortest time to live that PD supports.
 const TTL_MIN: Duration = Duration::from_secs(1);
 
-/// The barriers of one client. PD knows a barrier by its name only, so the requests for a name are
-/// sent one after the other, and one that was replaced is neither renewed nor removed.
+/// The barriers of one client. PD knows a barrier by its name only. So the requests for a name are
+/// sent one after the other, and a barrier that was replaced is neither renewed nor removed.
 #[derive(Default)]
 pub(crate) struct Barriers {
     key_queues: Arc<KeyQueues>,
@@ -53,9 +53,10 @@ struct Guard {
     ttl: Duration,
 }
 
-/// The name of a second barrier that stays at `at` while the first one is moved forward. A move
-/// that fails may be executed anyway, even after the request that undoes it; and PD 8.5 may refuse
-/// to undo it.
+/// The name of a guard: a second barrier that stays at `at` while the first one is moved forward.
+///
+/// The guard is needed because a failed move cannot be undone reliably. PD may execute the move
+/// anyway, even after the request that undoes it, and PD 8.5 may refuse that request.
 fn guard_name(name: &str, at: Timestamp) -> String {
     format!("{name} (moving from {at})")
 }
@@ -101,8 +102,8 @@ impl Barriers {
         replaced.has_guard.then(|| guard_name(name, replaced.at))
     }
 
-    /// Records that a barrier is about to be set at the end of `unprotected`. If it is in that
-    /// range now, returns its guard, which the caller has to set.
+    /// Records that a barrier is about to be set at the end of `unprotected`. If the current
+    /// barrier of this name is in that range, returns a guard for it, which the caller has to set.
     fn begin_move(&self, name: &str, unprotected: Range<Timestamp>) -> Option<Guard> {
         let mut renewals = self.renewals.lock();
         let earlier = renewals
@@ -194,7 +195,8 @@ impl Collector {
         Ok(())
     }
 
-    /// Sets a barrier again as this client last set it with success, if it has.
+    /// Sets a barrier again with the timestamp and the time to live that this client has recorded
+    /// for `name`. Does nothing if there is no such record.
     pub(crate) async fn restore_barrier(&self, name: &str) -> Result<()> {
         let permit = self.barriers.key_queues.enter(name.into());
         permit.wait().await;
@@ -223,15 +225,15 @@ impl Collector {
     pub(crate) async fn end_barrier(
         &self,
         name: &str,
-        renewals: &AbortHandle,
+        renewal_task: &AbortHandle,
         stays_in_pd: bool,
     ) -> Result<()> {
         let permit = self.barriers.key_queues.enter(name.into());
         permit.wait().await;
-        if renewals.is_aborted() {
+        if renewal_task.is_aborted() {
             return Ok(());
         }
-        renewals.abort();
+        renewal_task.abort();
         let ended = self.barriers.renewals.lock().remove(name);
         if stays_in_pd {
             return Ok(());

@@ -26,7 +26,7 @@ pub(crate) async fn run_if_due(
     unfinished: &mut Option<Timestamp>,
 ) -> Result<()> {
     let now = gc.current_timestamp().await?;
-    // The logical part makes it differ from the targets of other processes.
+    // The logical part makes the target differ from those of other processes; see `is_won`.
     let target = Timestamp::new(before(now, keep)?.physical_ms(), now.logical());
     let state = gc.state().await?;
     gc.handle.driver.report(&Event::GcSafePoint {
@@ -38,12 +38,12 @@ pub(crate) async fn run_if_due(
     if is_due(state.txn_safe_point, target) {
         let ranges = gc.ranges().await?;
         let advanced = match gc.advance(target).await {
-            // Another process has moved it further just before.
+            // Another process has just moved the safe point beyond the target.
             Err(Error::Pd { .. }) if gc.state().await?.txn_safe_point > target => return Ok(()),
             advanced => advanced?,
         };
         if is_won(&advanced, target) {
-            // If it fails, the next round continues it.
+            // If `collect` fails, the next call of this function continues the round.
             *unfinished = Some(advanced.new);
             gc.collect(&ranges, advanced, CONCURRENCY, Box::new(|_| ()))
                 .await?;

@@ -53,8 +53,9 @@ impl AbandonedLocks {
 /// The time limit of a status check before a wait. The check only saves time, so it must not keep
 /// a request out of TiKV's queue if the holder's primary key is unavailable.
 pub(crate) const CHECK_TIME_MAX: Duration = Duration::from_millis(500);
-/// The time for which more abandoned locks are expected. It is longer than the default TTL, so that
-/// the other locks of the same program have expired by then, and extend it.
+/// The time for which more abandoned locks are expected. It is longer than the default TTL, so the
+/// other locks of the same program expire within it. The removal of an expired lock starts this
+/// time again.
 const EXPECTED_FOR: Duration = Duration::from_secs(30);
 /// The time after which a lock counts as abandoned: half of a request's wait in TiKV.
 const LONG_STAY: Duration = Duration::from_millis(500);

@@ -36,7 +36,8 @@ pub(crate) fn broadcast(
             ..Default::default()
         });
         if cluster.stores.table.missing().used_by(&command).is_some() {
-            // An older store has joined. The broadcast only saves readers a request.
+            // A store of an older version, which lacks this request, has joined the cluster. The
+            // broadcast can be left out, since it only saves readers a request.
             return;
         }
         let stores = cluster.stores.table.tikv_stores();
