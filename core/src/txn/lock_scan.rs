@@ -34,11 +34,13 @@ pub(crate) struct LockScanner {
     pub(crate) started_before: Option<Timestamp>,
     /// Whether the locks of two-phase commits and pessimistic locks are skipped.
     pub(crate) only_async_commits: bool,
-    /// The maximum number of regions that are read at once, after some without locks.
+    /// The maximum number of regions that are read at once. The scan begins with one region, and
+    /// reads more at once as `regions_passed` grows.
     pub(crate) regions_max: usize,
-    /// Whether one call takes all locks, so that regions with locks can be read ahead, too.
+    /// Whether the caller takes all locks in one call. If so, a page can also hold the locks of
+    /// several regions.
     is_one_call: bool,
-    /// The number of regions in a row that did not end a page.
+    /// The number of regions that were read since the locks of a region last completed a page.
     regions_passed: usize,
     /// The locks that were read, but not returned yet.
     buffered: VecDeque<TxnLock>,
@@ -80,11 +82,12 @@ impl LockScanner {
         Ok(locks)
     }
 
-    /// Reads up to the first region that has locks, or a page of them if one call takes all. Later
-    /// responses are dropped, so that no lock is from before the call that returns it.
+    /// Reads the next regions, and stops after the first region that has locks. With `is_one_call`,
+    /// it stops only once it has a full page of locks. The responses of the regions after that are
+    /// dropped, since they would be outdated when a later call returns their locks.
     ///
-    /// Reads the locks of transactions that began `before` a timestamp, which is lowered to PD's
-    /// time if it is missing or in the future. Returns the timestamp that was used.
+    /// Reads the locks of transactions that began `before` a timestamp. PD's time replaces that
+    /// timestamp if it is `None` or in the future. Returns the timestamp that was used.
     fn read_page(&mut self, before: Option<Timestamp>) -> BoxFuture<'_, Result<Timestamp>> {
         boxed(counted!(self.handle, "scan_locks", READ_MS, |call| {
             let cluster = &self.handle.cluster;

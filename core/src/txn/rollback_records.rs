@@ -13,7 +13,7 @@
 //! |---|---|
 //! | its start is [spaced](crate::driver::Driver::spaces_timestamps) | none is needed, as a rule |
 //! | any other, if this client rolls it back | [`complete_rollback`] for the keys that it knows |
-//! | all remaining cases | feeds free themselves |
+//! | all remaining cases | the feed handles the missing lock: see `feed::missing_lock` |
 //!
 //! The exception to the first row follows a read or a lock request at such a commit timestamp, as
 //! after a lock conflict: a commit that already has its timestamp can then be one higher still.
@@ -37,8 +37,9 @@ const CONCURRENCY: usize = 64;
 /// async commit has no more.
 const KEYS_MAX: usize = 256;
 
-/// Whether a timestamp from PD can also be a calculated commit timestamp. PD's counter begins at 1
-/// in each of its intervals, so the timestamp before that one is not in use.
+/// Whether a timestamp from PD can also be a calculated commit timestamp, which is one above a
+/// timestamp that is in use. PD's logical counter begins at 1 for each physical time, so a
+/// timestamp with the logical part 0 is not in use.
 pub(crate) fn may_be_commit_ts(start_ts: Timestamp) -> bool {
     start_ts.logical() > 1
 }

@@ -22,7 +22,8 @@ const OLD: Duration = Duration::from_secs(1);
 /// The maximum age of the cached safe point for reads of an old snapshot.
 const FRESH: Duration = Duration::from_secs(1);
 /// The age at which a safe point that is in use is requested again. A check waits for a request
-/// only until that is `BRIEF_PD_TIMEOUT` old, so none has to wait when the cached value expires.
+/// only until the request is `BRIEF_PD_TIMEOUT` old. So no check has to wait when the cached value
+/// expires.
 const REFRESH_AGE: Duration = FRESH.saturating_sub(BRIEF_PD_TIMEOUT);
 /// The maximum age while PD is slow or does not respond. GC waits longer than that
 /// (client-go: `gcSafePointCacheInterval`, less a margin for clocks).
@@ -31,7 +32,8 @@ const FRESH_WITHOUT_PD: Duration = Duration::from_secs(90);
 /// 100 s after advancing it, so nothing that a version needs is removed in its first 100 s. The
 /// rest of that time is a margin for clocks, and for a prewrite to reach TiKV.
 pub(crate) const AGE_WITHOUT_PD_MAX: Duration = Duration::from_secs(60);
-/// The time after a failed or slow request in which such a version does not wait for it at all.
+/// The time after a failed or slow request to PD in which the check of a version that is younger
+/// than [`AGE_WITHOUT_PD_MAX`] may skip the wait for PD.
 const FAILURE_MAX_AGE: Duration = Duration::from_secs(5);
 /// The factor for `pd.timeout` after a request has lasted that long. Otherwise an etcd that is
 /// slightly slower would block all reads of old snapshots.
@@ -112,6 +114,7 @@ impl SafePoint {
     pub(crate) fn refresh_if_due(self: &Arc<Self>, io: &Io<'_>, cluster: &Arc<Cluster>) -> Instant {
         let due = Instant::from_nanos(self.refresh_at.load(Ordering::Relaxed));
         if io.now() >= due {
+            // The request runs in a task, and continues without the future.
             drop(self.load(io, cluster));
         }
         due

@@ -12,8 +12,8 @@
 //! - After 2 s, the task is stalled if it has had a request in flight for 1 s to a store that has
 //!   responded to no such work for 2 s. A backoff is no stall. A stalled task stops if
 //!   `txn.max_stalled_tasks` others are stalled.
-//! - After `txn.lock_ttl`, but at least 3 s, it stops. Only this applies to a rollback whose caller
-//!   waits.
+//! - After `txn.lock_ttl`, but at least 3 s, the task stops. A rollback whose caller still waits is
+//!   never stalled, so only this second limit applies to it.
 //!
 //! | work | keeps | bound |
 //! |---|---|---|

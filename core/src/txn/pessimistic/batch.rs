@@ -181,7 +181,7 @@ pub(super) struct LockAttempts {
     skipped_waits: usize,
     /// Whether the last locks that a request has met have a holder that is alive.
     has_met_live_lock: bool,
-    /// Whether the last request was a [probe](super::conflicts).
+    /// Whether the last request was a [probe](super::conflicts). Never set with `skips_wait`.
     is_probe: AtomicBool,
     /// Whether the lock for which the next request waits is recorded as a conflict. If so, the
     /// request needs no probe.
@@ -215,6 +215,15 @@ impl LockAttempts {
         self.has_noted_lock = false;
         BatchRetry { cause, backoff }
     }
+}
+
+/// The state of the locks that a request has met, after an attempt to resolve them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum MetLocks {
+    /// The holder of at least one lock is alive, or is presumed to be alive.
+    StillHeld,
+    /// The locks whose status was checked are removed.
+    Removed,
 }
 
 /// The decision to send a blocked request again.
@@ -325,8 +334,9 @@ impl BatchWork for Locking<'_> {
         }
     }
 
-    /// The rollback should not overtake a request. A request that takes longer than [`OVERDUE`] is
-    /// handled as a late request.
+    /// Cancels the call, and waits for the requests of the other batches, so that the rollback does
+    /// not overtake them. A request that takes longer than [`OVERDUE`] is handled as a late
+    /// request.
     fn on_failure(&self, _: &Error) -> Option<Duration> {
         self.lock_call.cancel();
         Some(OVERDUE)
@@ -372,14 +382,14 @@ impl Locking<'_> {
         }
     }
 
-    /// Resolves the locks that a request has met. Returns whether a holder is alive, or presumed
-    /// alive. `locks` keeps only the locks whose status was checked.
+    /// Resolves the locks that a request has met. Afterwards, `locks` has only the locks whose
+    /// status was checked.
     async fn resolve(
         &self,
         call: &mut Call<'_>,
         attempts: &LockAttempts,
         locks: &mut Vec<TxnLock>,
-    ) -> Result<bool> {
+    ) -> Result<MetLocks> {
         let txn = &self.lock_call.locks;
         let now = call.now();
         let age = |lock: &TxnLock| txn.cluster().oracle.age_of(lock.txn, now);
@@ -390,7 +400,7 @@ impl Locking<'_> {
             locks.retain(|lock| AbandonedLocks::is_worth_a_check(age(lock)));
         }
         if locks.is_empty() {
-            return Ok(true);
+            return Ok(MetLocks::StillHeld);
         }
 
         let resolver = &txn.services.resolver;
@@ -402,10 +412,11 @@ impl Locking<'_> {
             let resolved = resolver.resolve(call, CALLER, locks.clone()).await?;
             resolved.wait_ms.is_some()
         };
-        if !is_alive {
-            resolver.on_removed(locks, now.since(attempts.sent_at), call.now());
+        if is_alive {
+            return Ok(MetLocks::StillHeld);
         }
-        Ok(is_alive)
+        resolver.on_removed(locks, now.since(attempts.sent_at), call.now());
+        Ok(MetLocks::Removed)
     }
 
     /// Returns whether one quick attempt has removed all of these locks. After a failure, the next
@@ -464,6 +475,7 @@ impl Locking<'_> {
             value.conflict_ts = value.conflict_ts.max(progress.newest_commit_ts);
             progress.locked_values[*item] = Some(value);
         }
+        // `start_heartbeats` locks the table, which comes before `progress` in the lock order.
         drop(progress);
 
         if wanted.is_first && batch.items.first() == Some(&0) {
@@ -509,9 +521,9 @@ impl Locking<'_> {
                 held,
                 mut to_resolve,
             } => {
-                let is_alive = self.resolve(call, attempts, &mut to_resolve).await?;
-                attempts.has_met_live_lock = is_alive;
-                if is_alive {
+                let met_locks = self.resolve(call, attempts, &mut to_resolve).await?;
+                attempts.has_met_live_lock = met_locks == MetLocks::StillHeld;
+                if attempts.has_met_live_lock {
                     attempts.cleared.clear();
                     self.on_live_lock(held, call.now(), backoff)?
                 } else {

@@ -20,11 +20,14 @@ pub(crate) struct ConflictCheck {
 /// The locks and commits that one call has met since its last check.
 #[derive(Default)]
 pub(super) struct MetConflicts {
-    /// A timestamp that was requested together with the first locks. If it arrives after them,
-    /// `tikv-client` would have sent its request later than the commits that they have met.
+    /// The timestamp at which `tikv-client` would have locked. The call requests it from PD while
+    /// it sends its first lock requests. `None` if PD has failed, or has not responded yet.
+    /// `tikv-client` would have waited for PD, and so would have locked after the commits that this
+    /// call has met so far. Those commits are then no conflicts.
     pub(super) began_at: Option<Timestamp>,
-    /// Whether the first wait ends without the lock, and the check runs then. Otherwise each waiter
-    /// of a busy key would hold its lock in turn, only to fail.
+    /// Whether the first request that waits does not take the lock when it is woken, so that the
+    /// check runs before the key is locked. Otherwise each waiter of a busy key would lock the key
+    /// in turn, and then fail its check.
     pub(super) checks_before_lock: bool,
     /// Whether a plain read has bypassed a lock, and so made its holder commit later. `tikv-client`
     /// would have waited, and might have read that commit. So earlier commits are conflicts too.

@@ -53,6 +53,7 @@ impl TxnLocks {
         };
         let release = self.with(|table, buffer| table.end_attempt(buffer, ending));
         self.remove_later(io, call_options, release);
+        // The permit is held until the removal has claimed its keys: see `releasing`.
         drop(permit);
         Ok(())
     }
@@ -82,6 +83,8 @@ impl TxnLocks {
                 .await;
             permit.wait_exclusive().await;
             let release = locks.with(|table, buffer| table.end_attempt(buffer, Ending::Cancel));
+            // `removal` claims the keys and registers itself at once. So it is called before the
+            // permit and `pending` end, and only its requests run after that.
             let removal = locks.removal(&call_options, release);
             drop(permit);
             pending.end();

@@ -161,7 +161,7 @@ impl TxnLocks {
                 }
 
                 let release = locks.with(|table, buffer| table.release_all(buffer));
-                // Late responses need a permit.
+                // `remove_late` needs a permit, and should not wait for the removal below.
                 drop(permit);
                 locks
                     .remove(&io, &call_options, release, Weak::new(), pending)
@@ -196,8 +196,9 @@ impl TxnLocks {
         }
     }
 
-    /// A background task that removes locks. Unless the transaction has ended, the caller holds a
-    /// permit for the keys, which the task does not need.
+    /// Claims the keys of `release`, and returns a background task that removes their locks. Unless
+    /// the transaction has ended, the caller must hold a permit for the keys during this call. The
+    /// task itself needs no permit.
     pub(super) fn removal(
         self: &Arc<Self>,
         call_options: &Arc<CallOptions>,
@@ -292,6 +293,8 @@ impl TxnLocks {
         self.permit_for_keys(&mut permit, call_options, &keys).await;
         if self.table().has_ended() {
             drop(permit);
+            // A commit may still need the locks on these keys. It stays at the head of this queue
+            // until it has ended: see `hand_over`.
             let queue = self.after_commit.get_or_init(Arc::default);
             queue.enter(Key::EMPTY).wait().await;
         }

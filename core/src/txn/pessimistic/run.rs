@@ -148,6 +148,8 @@ impl LockCall {
         let Some(late_requests) = self.late_requests.take() else {
             return;
         };
+        // A commit joins this queue only if the queue exists. So it is created now, while this
+        // call's permit keeps the commit from beginning.
         self.locks.after_commit.get_or_init(Default::default);
         let locks = self.locks.clone();
         let call_options = self.call_options.clone();
@@ -179,7 +181,7 @@ impl LockCall {
         if options.shared {
             boxed(self.complete_shared(call)).await?;
         } else if options.only_if_exists && self.progress.lock().may_have_missed_commit {
-            boxed(self.check_skipped(call)).await?;
+            boxed(self.fail_if_skipped_key_exists(call)).await?;
         }
         Ok(())
     }
@@ -205,10 +207,12 @@ impl LockCall {
         }
     }
 
-    /// Checks the keys that were skipped as absent. If a delayed request has locked one, TiKV reads
-    /// it at the `for_update_ts` and reports no newer commit. For keys that are not skipped, the
-    /// commit detects that.
-    async fn check_skipped(&self, call: &mut Call<'_>) -> Result<()> {
+    /// Reads the keys that were skipped as absent. If one of them has a value, raises the
+    /// `for_update_ts` and fails with a write conflict.
+    ///
+    /// If a delayed request has locked a key, TiKV reads the key at the `for_update_ts` and reports
+    /// no newer commit. For keys that are not skipped, the commit detects such a lock.
+    async fn fail_if_skipped_key_exists(&self, call: &mut Call<'_>) -> Result<()> {
         let mut rows = match self.read_absent(call, ValueRequest::CommitTs).await {
             // Only the error's details need the commit timestamp.
             Err(Error::Unsupported(_)) => self.read_absent(call, ValueRequest::Value).await?,

@@ -108,7 +108,8 @@ impl LockResolver {
     }
 }
 
-/// Whether an async commit may have keys that were not locked. Its primary lock does not show them.
+/// Whether an async commit may write keys for which it has no pessimistic lock. The primary lock
+/// does not show such keys, so this holds for each pessimistic transaction with secondaries.
 pub(super) fn may_ignore_rollbacks(primary: &TxnLock) -> bool {
     primary.for_update_ts.is_some() && !primary.secondaries.is_empty()
 }

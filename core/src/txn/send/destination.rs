@@ -37,54 +37,74 @@ impl Destination {
 
 /// Checks that the command supports the destination, and a single or a streamed response.
 pub(super) fn check(command: &Command, to: &Destination, as_stream: bool) -> Result<()> {
-    let needs_a_region = matches!(to, Destination::Key(_) | Destination::Region(..));
+    let is_over_ranges = matches!(to, Destination::Ranges(_));
+    let is_to_store = matches!(to, Destination::Store(_));
+    let is_to_region = matches!(to, Destination::Key(_) | Destination::Region(..));
     let is_plan_stream = matches!(command, Command::CoprocessorStream(_));
-    let problem = match to {
-        _ if matches!(command, Command::ChangeData(_)) => {
-            "can crash TiKV, and is not sent: use `TransactionClient::watch`"
-        }
-        Destination::Missing => {
-            "has no destination: call `to_key`, `to_region`, `to_store` or `over`"
-        }
-        Destination::Ranges(_) if is_plan_stream => {
-            "can't go over ranges: send it to each region, or use a `paged` request"
-        }
-        _ if command.is_streamed() && !is_plan_stream && !matches!(to, Destination::Store(_)) => {
-            "can only go to a store"
-        }
-        _ if command.is_streamed() && !as_stream => "has many responses: read them by `stream`",
-        _ if needs_a_region && !command.has_context() => "can only go to a store",
-        Destination::Ranges(_) if ranges_max(command) == 0 => "has no ranges",
-        Destination::Ranges(_) if !as_stream => {
-            "returns one response per region: read them by `stream`"
-        }
-        Destination::Ranges(ranges) if would_widen(command, ranges) => {
-            "has bounds of its own, which `over` would widen: remove them, or pass them to `over`"
-        }
-        _ => return Ok(()),
+    let refuse = |problem: &str| Err(invalid(command, problem));
+
+    if matches!(command, Command::ChangeData(_)) {
+        return refuse("can crash TiKV, and is not sent: use `TransactionClient::watch`");
+    }
+    if matches!(to, Destination::Missing) {
+        return refuse("has no destination: call `to_key`, `to_region`, `to_store` or `over`");
+    }
+    if is_over_ranges && is_plan_stream {
+        return refuse("can't go over ranges: send it to each region, or use a `paged` request");
+    }
+    if command.is_streamed() && !is_plan_stream && !is_to_store {
+        return refuse("can only go to a store");
+    }
+    if command.is_streamed() && !as_stream {
+        return refuse("has many responses: read them by `stream`");
+    }
+    if is_to_region && !command.has_context() {
+        return refuse("can only go to a store");
+    }
+
+    let Destination::Ranges(ranges) = to else {
+        return Ok(());
     };
-    let message = format!("{} {problem}", command.label());
-    Err(Error::invalid_argument(message))
+    if ranges_max(command) == 0 {
+        return refuse("has no ranges");
+    }
+    if !as_stream {
+        return refuse("returns one response per region: read them by `stream`");
+    }
+    if would_widen(command, ranges) {
+        return refuse(
+            "has bounds of its own, which `over` would widen: remove them, or pass them to `over`",
+        );
+    }
+    Ok(())
 }
 
 /// Checks that no keys of the ranges are skipped because a store stops early.
 pub(super) fn check_paging(command: &Command, to: &Destination, follows_pages: bool) -> Result<()> {
     let is_over_ranges = matches!(to, Destination::Ranges(_));
-    let problem = match command {
-        Command::CoprocessorStream(request) if !request.tasks.is_empty() => {
-            "can't have `tasks`, which TiKV would ignore"
-        }
-        _ if follows_pages && !is_over_ranges => "is `paged`, which needs `over`",
-        Command::Coprocessor(request) if is_over_ranges && request.max_keys_read != 0 => {
-            "can't have `max_keys_read` over ranges"
-        }
-        _ if is_over_ranges && is_paged(command) && !follows_pages => {
-            "can't have `paging_size` or `paging_size_bytes` over ranges, unless it is `paged`"
-        }
-        _ => return Ok(()),
-    };
-    let message = format!("{} {problem}", command.label());
-    Err(Error::invalid_argument(message))
+    let refuse = |problem: &str| Err(invalid(command, problem));
+
+    if matches!(command, Command::CoprocessorStream(request) if !request.tasks.is_empty()) {
+        return refuse("can't have `tasks`, which TiKV would ignore");
+    }
+    if follows_pages && !is_over_ranges {
+        return refuse("is `paged`, which needs `over`");
+    }
+    let limits_keys = matches!(command, Command::Coprocessor(it) if it.max_keys_read != 0);
+    if is_over_ranges && limits_keys {
+        return refuse("can't have `max_keys_read` over ranges");
+    }
+    if is_over_ranges && is_paged(command) && !follows_pages {
+        return refuse(
+            "can't have `paging_size` or `paging_size_bytes` over ranges, unless it is `paged`",
+        );
+    }
+    Ok(())
+}
+
+/// The error for a command that has this problem.
+fn invalid(command: &Command, problem: &str) -> Error {
+    Error::invalid_argument(format!("{} {problem}", command.label()))
 }
 
 #[cfg(test)]

@@ -65,6 +65,7 @@ impl Sender {
         // The streams of TiFlash may outlast the timeout.
         let is_of_tikv = matches!(self.command, Command::CoprocessorStream(_));
         let end = if is_of_tikv { call.deadline() } else { None };
+        // The call borrows `self` and `io`, which move into the stream.
         drop(call);
         Ok(self.receive(io, origin, end, responses))
     }
@@ -81,6 +82,7 @@ impl Sender {
         let mut call = Call::new(&io, &self.handle.call_options, budget::READ_MS);
         let first = self.send_to_destination(&mut call).await?;
         let end = call.deadline();
+        // The call borrows `self` and `io`, which move into the stream.
         drop(call);
         let Some(responses) = rest.take() else {
             return Ok(stream::empty().boxed());

@@ -2,7 +2,8 @@
 //!
 //! TiKV reports the lock of a transaction that a request does not list, and the read resolves it
 //! again, with the same outcome. A snapshot can therefore drop a transaction at the cost of a
-//! retry. A read keeps all that it has met, or one that meets many locks would never end.
+//! retry. A single read keeps all transactions that it has met. Otherwise a read that meets the
+//! locks of many transactions would never end.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;

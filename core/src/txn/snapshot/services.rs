@@ -81,7 +81,8 @@ impl ReadServices {
             let estimate = before(now, age)?;
             // After a leader change, PD's clock may stand still for seconds.
             if oracle.has_reached(estimate) {
-                // The two clocks drift apart.
+                // The estimate uses the driver's clock, which drifts from PD's clock. So the
+                // timestamp on which it is based is refreshed in the background.
                 oracle.refresh_at_lag(call.io(), call.config().oracle.low_resolution_interval);
                 return Ok(estimate);
             }
@@ -92,8 +93,9 @@ impl ReadServices {
         before(oracle.timestamp(call).await?, age)
     }
 
-    /// Keeps the timestamp and the safe point current while stale reads are in use. Their replica
-    /// is usually nearer than PD, so a request beside the read would be too late.
+    /// Keeps the timestamp and the safe point current while stale reads are in use. The replica
+    /// that serves such a read is usually nearer than PD. So a request to PD that is sent together
+    /// with the read would end later than the read, and delay it.
     fn on_stale_read(&self, call: &Call<'_>) {
         if self.cluster.stale_reads.on_use(call.ended_at()) {
             let safe_point = self.safe_point.clone();
@@ -111,7 +113,7 @@ impl ReadServices {
     pub(crate) fn prepare_safe_point(&self, call: &Call<'_>, version: Timestamp) {
         let age = self.cluster.oracle.age_of(version, call.ended_at());
         let is_checked = SafePoint::applies_at(age) && version != Timestamp::MAX;
-        // Labels ask for a nearby replica too.
+        // Like a stale read, a read with labels usually goes to a replica that is nearer than PD.
         let reads = &call.options().reads;
         if reads.stale_read || (is_checked && !reads.labels.is_empty()) {
             self.on_stale_read(call);

@@ -115,9 +115,12 @@ impl ValueCache {
             .entries
             .find(hash(key), |entry| self.copied[entry.key.clone()] == *key)?;
         let commit_ts = entry.commit_ts;
+        let lacks_commit_ts = wanted.needs_commit_ts() && commit_ts.is_zero();
+        if lacks_commit_ts && !matches!(entry.value, Stored::Absent) {
+            return None;
+        }
         let value = match &entry.value {
             Stored::Absent => return Some(None),
-            _ if wanted.needs_commit_ts() && commit_ts.is_zero() => return None,
             Stored::Copied(value) => Bytes::copy_from_slice(&self.copied[value.clone()]),
             Stored::Shared(value) | Stored::Detached(value) => value.clone(),
         };

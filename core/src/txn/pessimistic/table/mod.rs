@@ -34,9 +34,10 @@ pub(super) struct LockTable {
     /// The highest `for_update_ts` of the rollbacks that may still arrive. Later locks need a
     /// higher one, or such a rollback would remove them.
     late_rollback_ts: Timestamp,
-    /// Keys that were locked by `WakeUpModeForceLock`, and the `for_update_ts` of their locks. If
-    /// such a lock is lost, a late copy of its request could lock the key again, although others
-    /// have written it meanwhile. The commit checks for that.
+    /// The keys whose locks the commit checks, each with the `for_update_ts` that its lock must
+    /// have. If a lock that was taken by `WakeUpModeForceLock` is lost, a late copy of its request
+    /// could lock the key again, although others have written the key meanwhile. `on_batch` also
+    /// adds the keys on which a failed call may have left a lock with a higher `for_update_ts`.
     forced: BTreeMap<Key, Timestamp>,
     /// Whether a forced request got no response. That request may lock its key at any timestamp.
     has_lost_forced_request: bool,
@@ -197,7 +198,8 @@ impl LockTable {
 
     /// Notes that a request has locked these keys at `locked_at`. Returns whether the commit has to
     /// check that timestamp: the request was forced, or a failed call may have left a lock with a
-    /// higher one. For such a key, TiKV responds with the old value and no conflict.
+    /// higher `for_update_ts`. If a key has such a lock, TiKV responds with the value at
+    /// `locked_at`, and reports no conflict.
     pub(super) fn on_batch<'k>(
         &mut self,
         keys: impl Iterator<Item = &'k Key>,
@@ -370,15 +372,18 @@ impl LockTable {
     }
 }
 
-/// Records in the statement the newest commit that a call with permanent locks has met. The caller
-/// may have been cancelled, and request the same keys again. Or it does not know of conflicts, and
-/// a statement requests the keys later.
+/// Records in the statement the newest commit that a call with permanent locks has met.
+///
+/// A later call for the same keys sends no request, and reports this commit instead. That matters
+/// in two cases: the first caller was cancelled before it got its result, or the first call does
+/// not report conflicts, as with a write.
 fn record_conflicts(statement: &mut Statement, options: &LockOptions, progress: &LockProgress) {
     let values = progress.locked_values.iter().flatten();
     let conflicts = values.map(|value| value.conflict_ts);
     let mut newest = conflicts.fold(progress.newest_commit_ts, Timestamp::max);
-    // A call that began before the statement has not reported commits up to its timestamp, which
-    // another such call may have raised above the statement's reads.
+    // A call that began before the statement has not noticed the commits up to its own
+    // `for_update_ts`. Another such call may have raised that timestamp above the statement's read
+    // timestamp, so the statement may have missed a commit in between.
     if options.read_ts.is_none() && statement.read_ts < progress.sent_ts {
         newest = newest.max(progress.sent_ts);
     }

@@ -37,7 +37,8 @@ impl LockTable {
                 "the transaction has a statement with fair locking already: finish or drop it first",
             ));
         }
-        // The locks of one that was dropped are released before this one can lock anything.
+        // A dropped statement may still be recorded here. Its locks are released before the new
+        // statement can lock anything.
         let statement = self.statement.get_or_insert_default();
         statement.begin(self.for_update_ts);
         Ok(())
@@ -159,6 +160,7 @@ impl LockTable {
         if let Some(statement) = &mut self.statement {
             for key in keys {
                 statement.keep(key);
+                // Inside the loop, so that the primary is not kept if `keys` is empty.
                 if let Some(primary) = &self.primary {
                     statement.keep(primary);
                 }

@@ -34,7 +34,8 @@ impl LockResolver {
         let outcome = match decided {
             TxnOutcome::Committed(commit_ts) => Outcome::Committed(commit_ts),
             // TiKV also reports a rollback if GC has removed the commit record. GC advances the
-            // safe point first, so one that is loaded after the response shows that.
+            // safe point before it removes records. So a safe point that is loaded after the
+            // response shows whether GC may have removed this record.
             TxnOutcome::RolledBack => match self.cluster.pd.gc_state(call).await? {
                 state if state.txn_safe_point >= txn => return Ok(Outcome::TooOld),
                 _ => Outcome::NotCommitted,
@@ -73,7 +74,8 @@ impl LockResolver {
                 keys.push(token.primary.clone());
                 return Ok((committed, keys));
             }
-            // The prewrite of the missing lock may still fall back.
+            // A secondary has no lock. A late prewrite of that key may still fall back to two-phase
+            // commit, so the primary decides: see `late_prewrites`.
             Some((TxnOutcome::RolledBack, _)) => self.end_as_two_phase(call, &lock).await?,
             None => self.end_after_fallback(call, &lock).await?,
         };

@@ -427,7 +427,10 @@ impl<T> Mux<T> {
     }
 
     /// Returns the time since which a connection has had a request in flight without receiving a
-    /// frame; `None` if it has none. It walks the requests, so call it at intervals of seconds.
+    /// frame; `None` if it is not silent. Only a frame or a new generation ends a silence. It
+    /// continues when a cancelled request [expires](Self::tick), and when the stream breaks.
+    ///
+    /// This method walks the requests, so call it at intervals of seconds.
     pub fn silence(&self, link: Link) -> Option<Silence> {
         let connection = self.connections.get(link.connection)?;
         if connection.generation != link.generation {
@@ -570,7 +573,8 @@ impl<T> Mux<T> {
 
     /// The time at which the connection's oldest cancelled request expires.
     fn abandoned_until(&self, connection: &MuxConnection) -> Option<Instant> {
-        match self.requests.get(connection.abandoned.front()?)? {
+        let oldest = connection.abandoned.front()?;
+        match self.requests.get(oldest)? {
             MuxRequest::Abandoned { cancelled_at, .. } => {
                 Some(*cancelled_at + self.config.abandoned_ttl)
             }
@@ -583,7 +587,8 @@ impl<T> Mux<T> {
         if now < self.abandoned_until(connection)? {
             return None;
         }
-        match self.requests.get(connection.abandoned.front()?)? {
+        let oldest = connection.abandoned.front()?;
+        match self.requests.get(oldest)? {
             MuxRequest::Abandoned { id, .. } => Some(*id),
             _ => None,
         }

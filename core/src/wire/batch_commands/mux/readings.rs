@@ -25,7 +25,7 @@ pub enum ConnectionStatus {
     Connecting,
     /// Open.
     Ready,
-    /// Closed after a failed attempt to open it.
+    /// Closed after a failed attempt to open it, or after its stream broke before any response.
     TransientFailure,
 }
 
@@ -45,7 +45,8 @@ impl<T> Mux<T> {
 
     /// The time at which a request in flight was sent.
     pub fn sent_at(&self, ticket: Ticket) -> Option<Instant> {
-        match self.requests.get(self.requests.resolve(ticket.0)?)? {
+        let index = self.requests.resolve(ticket.0)?;
+        match self.requests.get(index)? {
             MuxRequest::Sent { sent_at, .. } => Some(*sent_at),
             _ => None,
         }
@@ -60,11 +61,12 @@ impl<T> Mux<T> {
             .iter()
             .any(|connection| !connection.abandoned.is_empty());
         let items = if has_cancelled { &frame.items[..] } else { &[] };
-        items.iter().filter_map(
-            |item| match self.requests.get(*self.by_id.get(&item.id)?)? {
+        items.iter().filter_map(|item| {
+            let index = *self.by_id.get(&item.id)?;
+            match self.requests.get(index)? {
                 MuxRequest::Abandoned { sent_at, .. } => Some(*sent_at),
                 _ => None,
-            },
-        )
+            }
+        })
     }
 }
