@@ -9,7 +9,8 @@ use crate::txn::buffer::KeyWrite;
 
 /// The most rows of a batch.
 const BATCH_ROWS: u32 = 1024;
-/// The most bytes of a batch's keys. The locks of a larger commit would outlive a crash for longer.
+/// The most bytes of a batch's keys. The TTL of locks grows with the size of a commit, so after a
+/// crash the locks of a larger batch would block other transactions for longer.
 const BATCH_BYTES: usize = 256 * 1024;
 
 /// # Deleting a large range
@@ -65,7 +66,7 @@ impl TransactionClient {
         };
         loop {
             let batch_result = boxed(deletion.next_batch()).await;
-            if matches!(batch_result, Ok(false)) {
+            if matches!(batch_result, Ok(BatchOutcome::NoRowsLeft)) {
                 return Ok(deletion.deleted_rows);
             }
             // Progress is reported before an error is returned, so that the caller can resume.
@@ -89,22 +90,28 @@ struct BatchedDeletion {
     deleted_rows: u64,
 }
 
+/// The outcome of an attempt to delete the next batch.
+enum BatchOutcome {
+    Deleted,
+    NoRowsLeft,
+}
+
 impl BatchedDeletion {
-    /// Deletes a batch. Returns `false` if no row is left.
-    async fn next_batch(&mut self) -> Result<bool> {
+    /// Deletes the next batch, if any row is left.
+    async fn next_batch(&mut self) -> Result<BatchOutcome> {
         if self.pending.is_empty() {
             let rows = self.next_page().await?.into_iter().flatten();
             self.pending = rows.map(|row| (row.into_parts().0, None)).collect();
         }
         let Some((first, _)) = self.pending.first() else {
-            return Ok(false);
+            return Ok(BatchOutcome::NoRowsLeft);
         };
         self.rest = KeyRange::new(first, self.rest.end().cloned());
         let max_bytes = BATCH_BYTES.min(self.client.handle.call_options.config.txn.max_bytes);
         let len = batch_len(&self.pending, max_bytes);
         let batch: Vec<_> = self.pending.drain(..len).collect();
         self.commit(&batch).await?;
-        Ok(true)
+        Ok(BatchOutcome::Deleted)
     }
 
     /// Lists the next keys. Takes a new snapshot if GC has passed the current one.

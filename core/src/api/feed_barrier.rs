@@ -17,7 +17,7 @@ const INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// The time that each barrier of the client adds to that interval. PD 8.5 reads all barriers for
 /// each move.
 const INTERVAL_PER_BARRIER: Duration = Duration::from_millis(200);
-/// The bound of the percentage by which a feed shortens its intervals.
+/// The exclusive upper bound of the percentage by which a feed shortens its intervals.
 const JITTER_PERCENT_MAX: u64 = 50;
 
 /// The barrier of a feed. It is left in PD when this is dropped.
@@ -28,7 +28,7 @@ pub(super) struct FeedBarrier {
     ttl: Duration,
     /// The percentage of the full interval that this feed waits. It is random, so that feeds that
     /// have started together do not move together.
-    jitter_percent: u32,
+    interval_percent: u32,
     barrier: Option<Barrier>,
 }
 
@@ -45,7 +45,7 @@ impl FeedBarrier {
             barrier: Some(gc.barrier(&name, at, ttl).await?),
             gc: gc.for_feed(BarrierOwner::RunningFeed, None),
             client_barriers: client.shared.barriers.clone(),
-            jitter_percent: 100 - call.options().random().below(JITTER_PERCENT_MAX) as u32,
+            interval_percent: 100 - call.options().random().below(JITTER_PERCENT_MAX) as u32,
             name,
             ttl,
         })
@@ -55,7 +55,7 @@ impl FeedBarrier {
     pub(super) async fn follow(&mut self, io: &Io<'_>, confirmed: &AtomicU64) {
         while self.wait(io).await.is_ok() {
             let at = Timestamp::from(confirmed.load(Ordering::Relaxed));
-            // After a failure the barrier stays where it is, and reports if it is lost.
+            // If the move fails, the old barrier stays. Its renewal task reports a lost barrier.
             if self.barrier.as_ref().is_some_and(|it| it.timestamp() < at)
                 && let Ok(moved) = boxed(self.gc.barrier(&self.name, at, self.ttl)).await
             {
@@ -73,8 +73,9 @@ impl FeedBarrier {
 
     fn interval(&self) -> Duration {
         let count = u32::try_from(self.client_barriers.count()).unwrap_or(u32::MAX);
-        // A move replaces the renewal that is due after a third of the time to live.
-        (INTERVAL_PER_BARRIER * count * self.jitter_percent / 100).min(self.ttl / 4)
+        // A move also renews the barrier. A renewal is due after a third of the time to live, so
+        // a move within a quarter of that time saves the separate request.
+        (INTERVAL_PER_BARRIER * count * self.interval_percent / 100).min(self.ttl / 4)
     }
 }
 

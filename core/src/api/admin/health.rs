@@ -55,8 +55,10 @@ impl Store {
 }
 
 fn state_after(heartbeat_age: Option<Duration>, is_offline: bool) -> StoreState {
+    if is_offline {
+        return StoreState::Offline;
+    }
     match heartbeat_age {
-        _ if is_offline => StoreState::Offline,
         Some(time) if time <= DISCONNECTED_AFTER => StoreState::Up,
         Some(time) if time <= DOWN_AFTER => StoreState::Disconnected,
         Some(_) | None => StoreState::Down,

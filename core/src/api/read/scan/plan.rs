@@ -175,26 +175,41 @@ impl ScanPlan {
 
     /// The rows that the requests for the next regions may ask for together: about a page.
     fn budget(&self, wanted_rows: usize) -> u32 {
+        let is_enabled = match self.pages_ahead {
+            Some(pages) => pages > 0,
+            // By default, parts do not take the slots of other calls, which would then fail.
+            None => self.slots.is_none(),
+        };
+        if !is_enabled {
+            return 0;
+        }
+
         let size = &self.page_size;
         let rows = size.rows(self.keys_only).min(size.rows_by_bytes());
-        let is_empty = self.last_page.ends_region && self.last_page.stored == 0;
-        match (self.pages_ahead, self.slots) {
-            // By default, parts do not take the slots of other calls, which would then fail.
-            (Some(0), _) | (None, Some(_)) => 0,
-            // Any scan passes empty regions together, since its call has nothing to return yet.
-            _ if is_empty && size.is_fixed() => rows.max(PARTS_MAX),
-            _ if is_empty => rows,
-            // The scan's last rows may be in the next region, so further requests would be wasted.
-            _ if size.has_small_limit() && self.regions.passed_regions < SPARSE_REGIONS => 0,
-            // Parts would return deleted rows that the scan can step over.
-            _ if self.last_page.has_skipped == Some(true) => 0,
-            (None, _) if size.is_fixed() || !self.keeps_parts() => 0,
-            _ => rows.min(saturate(wanted_rows)),
+        // Any scan passes empty regions together, since its call has nothing to return yet.
+        if self.last_page.ends_region && self.last_page.stored == 0 {
+            return if size.is_fixed() {
+                rows.max(PARTS_MAX)
+            } else {
+                rows
+            };
         }
+        // The scan's last rows may be in the next region, so further requests would be wasted.
+        if size.has_small_limit() && self.regions.passed_regions < SPARSE_REGIONS {
+            return 0;
+        }
+        // Parts would return deleted rows that the scan can step over.
+        if self.last_page.has_skipped == Some(true) {
+            return 0;
+        }
+        if self.pages_ahead.is_none() && (size.is_fixed() || !self.keeps_parts()) {
+            return 0;
+        }
+        rows.min(saturate(wanted_rows))
     }
 
-    /// Whether a call may return the rows of parts that an earlier call has requested. They would
-    /// miss the writes in between.
+    /// Whether a call may return the rows of parts that an earlier call has requested. Those rows
+    /// can miss the writes between the two calls.
     pub(super) fn keeps_parts(&self) -> bool {
         self.is_repeatable || self.is_one_call || self.pages_ahead.is_some()
     }
