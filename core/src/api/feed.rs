@@ -467,7 +467,8 @@ impl FeedWork {
         });
     }
 
-    /// Runs until the client is closed. The barrier is held while the last batches are taken.
+    /// Runs the protocol and moves the barrier, until the client is closed. The barrier keeps
+    /// moving after the protocol has ended, since the application may still take the last batches.
     async fn run(mut self, io: &Io<'_>) {
         let move_barrier = async {
             if let Some(barrier) = &mut self.barrier {

@@ -222,8 +222,8 @@ impl RawClient {
     ///
     /// A write whose response is late or lost is sent again. If a proxy or the store has delayed
     /// the first attempt, that attempt can be applied after this call has succeeded, and undo a
-    /// newer write. This holds for all raw writes except compare-and-swap. Transactions are not
-    /// affected.
+    /// newer write. This holds for all raw writes except compare-and-swap, and those that an
+    /// [atomic](Self::with_atomic) client sends only once. Transactions are not affected.
     ///
     /// # Errors
     ///

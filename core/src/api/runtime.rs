@@ -124,6 +124,7 @@ impl<T> TaskEndGuard<T> {
         if let JoinSlot::Running(waker) = &mut *slot {
             let waker = waker.take();
             *slot = end;
+            // The woken task locks the slot, so the lock is released first.
             drop(slot);
             if let Some(waker) = waker {
                 waker.wake();

@@ -292,7 +292,7 @@ impl Gc {
     }
 
     async fn destroy_on_all_stores(&self, call: &Call<'_>, range: KeyRange) -> Result<()> {
-        // TiKV crashes if one of the two bounds is empty. In a keyspace none is.
+        // TiKV crashes if one of the two bounds is empty. In a keyspace, both bounds get a prefix.
         let range = match self.collector.handle.cluster.pd.codec().keyspace() {
             Some(_) => range,
             None => range.intersect(&("\0"..).into()),

@@ -198,7 +198,7 @@ impl Snapshot {
         }
     }
 
-    /// Returns the rows of a range in key order, as a stream that fetches one page at a time.
+    /// Returns the rows of a range in key order, as a stream that fetches them in pages.
     #[doc(alias = "Iter")]
     pub fn scan(&self, range: impl Into<KeyRange>) -> Scan {
         let source = ScanSource::Snapshot(self.reads.clone());

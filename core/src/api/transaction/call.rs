@@ -22,8 +22,8 @@ impl TxnCall<'_> {
     }
 }
 
-/// As `counted!`, for a call of a transaction. `transact` learns the result of the whole call, and
-/// none of a step that the call has handled.
+/// As `counted!`, for a call of a transaction. It records the result of the whole call for
+/// `transact`. It does not record the error of a step if the call has handled that error.
 macro_rules! txn_call {
     ($txn:expr, $label:expr, |$call:ident| $body:expr) => {
         $crate::call::counted!($txn.inner.driver, $label, |io| {

@@ -15,7 +15,7 @@ pub(super) struct Candidates {
     /// The keys that were scanned, in the order of the scan.
     pub(super) keys: VecDeque<Key>,
     pub(super) reverse: bool,
-    /// The last key that was scanned.
+    /// The range of the scan, and the last key that was scanned.
     position: ScanPosition,
     /// The reader from when the scan was created. A pessimistic transaction scans the version that
     /// is the newest at the first request instead.

@@ -176,7 +176,8 @@ impl Transaction {
     /// Returns the [policy](Self::set_disk_full) for writes while TiKV's disks are almost full
     /// (client-go: `GetDiskFullOpt`).
     pub fn disk_full(&self) -> DiskFullPolicy {
-        // Only the context has the client's policy too.
+        // The policy is read from the context, since the transaction's options lack a policy that
+        // was set on the client.
         let context = Context::decode(self.options().context().clone()).unwrap_or_default();
         match context.disk_full_opt() {
             DiskFullOpt::NotAllowedOnFull => DiskFullPolicy::NotAllowedOnFull,

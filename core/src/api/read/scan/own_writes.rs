@@ -150,7 +150,8 @@ impl TxnSource {
     /// Lets a scan for update step over the rows that the transaction has locked and deleted, in a
     /// version that it has not scanned yet. They stay in TiKV until the commit, and other
     /// transactions may have added rows between them. A scan whose `sample_step` is the number of
-    /// deletions checks for such rows. Returns whether there are none, and the cursor has advanced.
+    /// deletions checks for such rows. If it finds none, this advances the cursor past the
+    /// deletions. Returns whether the cursor has advanced.
     pub(super) async fn skip_deleted(
         &self,
         call: &mut Call<'_>,

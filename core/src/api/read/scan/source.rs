@@ -27,7 +27,7 @@ pub(crate) enum ScanSource {
 
 /// A request for one region ahead of the scan. It runs in a task, until it ends or is dropped.
 pub(super) struct Part {
-    /// Its keys, all unread.
+    /// A cursor at the start of the part's keys. The request advances a copy of it.
     pub(super) keys: ScanCursor,
     pub(super) limit: u32,
     pub(super) deadline: Option<Instant>,

@@ -52,7 +52,8 @@ impl TxnAttempts<'_> {
             };
         };
 
-        // With locks, the attempt has its snapshot already. That may be too old for a new member.
+        // An attempt with locks admits no new members. It has its snapshot already, and that
+        // snapshot may miss a commit from before the new member's call.
         if let Some(members) = self.members
             && start == AttemptStart::Plain
         {

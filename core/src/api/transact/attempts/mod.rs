@@ -48,7 +48,8 @@ pub(super) struct TxnAttempts<'a> {
     ranges: Vec<KeyRange>,
     /// The options of the last attempt, with those that the closure has set.
     call_options: Option<Arc<CallOptions>>,
-    /// The locks of the current attempt. They are removed before the next call gets the turn.
+    /// The locks of the current attempt. This field is declared before `turns`, and so is dropped
+    /// first: the removal of the locks begins before the next call gets the turn.
     reservation: Option<Box<Reservation>>,
     turns: CallTurns<'a>,
 }
@@ -57,7 +58,7 @@ pub(super) struct TxnAttempts<'a> {
 pub(super) enum AttemptEnd {
     /// The call returns the result of its closure.
     Finished(Committed),
-    /// It [makes another attempt](TxnAttempts::begin_next).
+    /// The call [makes another attempt](TxnAttempts::begin_next).
     Lost(Box<Retry>),
 }
 
@@ -111,8 +112,9 @@ impl<'a> TxnAttempts<'a> {
         }
     }
 
-    /// Completes the error that ends the call. A timeout without a cause gets that of the last call
-    /// that has failed in the same queue, or the loss of its store, or else the last conflict.
+    /// Completes the error that ends the call. A timeout without a cause gets the first of these
+    /// that exists: the cause of the last call that has failed in the same queue, the error of an
+    /// unreachable store that has one of the call's keys, or the call's last conflict.
     pub(super) fn explain(&self, mut error: Error) -> Error {
         match &mut error {
             Error::DeadlineExceeded(exceeded) => {

@@ -24,8 +24,8 @@ use crate::task::until;
 use crate::txn::buffer::KEY_SIZE_MAX;
 use crate::txn::contention::Schedule;
 
-/// A call that may share a commit. Later calls find it until it is dropped, also while it runs
-/// alone.
+/// A call that may share a commit. It stays registered until it is dropped, also while it runs
+/// alone, so that later calls can detect that they are concurrent with it.
 pub(in crate::api::transact) struct GroupedCall<'a> {
     client: &'a TransactionClient,
     key: &'a Key,

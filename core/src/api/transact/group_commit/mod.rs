@@ -76,8 +76,8 @@ impl TransactionClient {
     }
 
     /// Waits while other calls of this client wait for the shared commit of `start_ts`, which
-    /// `settle` would abort. It waits no longer than the later calls on its keys do, and leaves
-    /// half of the call's time for its own requests.
+    /// `settle` would abort. The wait ends after [`RESPONSE_WAIT`], like that of later calls on the
+    /// commit's keys. It also leaves half of the call's time for the requests of `settle`.
     pub(in crate::api) async fn wait_for_shared_commit(
         &self,
         call: &Call<'_>,

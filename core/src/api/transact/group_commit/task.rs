@@ -30,6 +30,8 @@ pub(super) fn change_queue<T>(
     let mut locked = queue.lock();
     let output = change(&mut locked);
     let effects = locked.take_effects();
+    // The effects run without the lock: woken tasks lock the queue, and so does a `GroupTask` that
+    // the driver drops at once.
     drop(locked);
     for waker in effects.woken {
         waker.wake();
