@@ -106,6 +106,11 @@ impl CommitInput {
         self.is_pessimistic() && (0..self.mutations.len()).any(is_unchecked)
     }
 
+    /// Whether a rollback record on `key` stops a prewrite of that key that arrives later.
+    pub(super) fn respects_rollback_on(&self, key: &Key) -> bool {
+        !(self.is_pessimistic() && self.mutations.skips_check_of(key))
+    }
+
     /// Whether prewrites that may commit the transaction need a new timestamp from PD first.
     pub(super) fn needs_timestamp(&self) -> bool {
         plant!(PrewriteWithoutTimestamp => false);

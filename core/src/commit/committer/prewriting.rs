@@ -5,7 +5,9 @@ use tikv_proto::kvrpcpb;
 
 use super::{Committer, planted};
 use crate::backoff::budget;
-use crate::base::{BackoffKind, CommitMode, Error, Instant, Mutex, Result, Timestamp, Why, boxed};
+use crate::base::{
+    BackoffKind, CommitMode, Error, Instant, Key, Mutex, Result, Timestamp, Why, boxed,
+};
 use crate::call::{Call, TxnStage};
 use crate::commit::lock_wait::{find_busy_key_lock, is_too_late_to_resend};
 use crate::commit::mode::{AllowedModes, PrewriteOutcome, PrewriteProgress};
@@ -106,29 +108,43 @@ impl Committer {
             .or(failure)
     }
 
-    /// Determines the outcome of failed prewrites whose lost attempts may have committed. The store
-    /// that rejected a key has its record, and blocks the attempts that may still arrive.
+    /// Determines the outcome of failed prewrites whose lost attempts may have committed, from the
+    /// record of one key. The lookup writes a rollback record if the key has none.
     async fn outcome_after_failure(&self, call: &Call<'_>, error: Error) -> CommitEvent {
-        // The error for a lost lock names no key, so the primary is looked up instead. If the
-        // primary is rolled back, the transaction cannot commit.
-        let primary =
-            matches!(error, Error::Restart { .. }).then(|| self.input.mutations.primary_key());
-        let outcome = match prewrite::refused_key(&error).or(primary.as_ref()) {
-            Some(key) => {
-                let resolver = &self.input.resolver;
-                let mut call = call.step(budget::CLEANUP_MS);
-                let lookup = resolver.outcome_on(&mut call, key, self.start_ts).await;
-                // If the lookup fails, the outcome stays unknown.
-                lookup.unwrap_or(None)
-            }
-            None => None,
+        let Some(key) = self.deciding_key(&error) else {
+            return CommitEvent::PrewriteUncertain(error);
         };
-        match outcome {
-            Some(TxnOutcome::Committed(commit_ts)) => CommitEvent::CommittedByPrewrites(commit_ts),
-            Some(TxnOutcome::RolledBack) if !self.may_be_collected(call, self.start_ts).await => {
+        let lookup = {
+            let resolver = &self.input.resolver;
+            let mut call = call.step(budget::CLEANUP_MS);
+            resolver.outcome_on(&mut call, &key, self.start_ts).await
+        };
+        match lookup {
+            Ok(Some(TxnOutcome::Committed(commit_ts))) => {
+                CommitEvent::CommittedByPrewrites(commit_ts)
+            }
+            Ok(Some(TxnOutcome::RolledBack))
+                if self.input.respects_rollback_on(&key)
+                    && !self.may_be_collected(call, self.start_ts).await =>
+            {
                 CommitEvent::PrewriteFailed(error)
             }
-            _ => CommitEvent::PrewriteUncertain(error),
+            Ok(_) | Err(_) => CommitEvent::PrewriteUncertain(error),
+        }
+    }
+
+    /// The key whose record can decide the outcome after `error`; `None` if no store has refused a
+    /// prewrite.
+    fn deciding_key(&self, error: &Error) -> Option<Key> {
+        match prewrite::refused_key(error) {
+            Some(key) if self.input.respects_rollback_on(key) => Some(key.clone()),
+            // A lost attempt could still write that key. But if the primary is rolled back, the
+            // transaction cannot commit.
+            Some(_) => Some(self.input.mutations.primary_key()),
+            // The error for a lost lock names no key.
+            None => {
+                matches!(error, Error::Restart { .. }).then(|| self.input.mutations.primary_key())
+            }
         }
     }
 }

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use tikv_core::wire::Command;
-use tikv_core::{Error, Key, Outcome, TransactionOptions};
+use tikv_core::{Error, Key, Outcome, Result, TransactionOptions};
 use tikv_mock::Failure;
+use tikv_mock::sim::Sim;
 
-use crate::{add_rule, calm, fail, fail_for_key};
+use crate::{add_rule, calm, client_with, fail, fail_for_key};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -172,6 +173,56 @@ fn a_forced_rollback_waits_one_safe_window_for_many_commits() {
         assert_eq!(other.locks().resolve(..).roll_back_open().await?, 16);
         assert!(sim.now() < began + SECOND * 3);
         assert_eq!(other.snapshot().await?.scan(..).count().await?, 16);
+        Ok(())
+    });
+}
+
+/// The first prewrite of `z` times out. Its resend meets a lock, and the commit ends with an error.
+/// The first prewrite then arrives before any rollback. Returns that error, and the number of rows
+/// that are visible in the end.
+async fn fail_before_late_prewrite(sim: &Sim) -> Result<(Error, u64)> {
+    let client = client_with(sim, |config| {
+        config.requests.timeout = SECOND / 2;
+        config.requests.write_execution_limit = SECOND / 4;
+    })
+    .await?;
+    let other = sim.client().await?;
+    let holder = other.begin_pessimistic().await?;
+    holder.lock_keys(["z"]).await?;
+
+    let options = TransactionOptions::pessimistic().fail_on_locks(true);
+    let txn = client.begin_with(options).await?;
+    txn.put("a", "v").await?;
+    txn.buffer().put(b"z", b"v")?;
+    let mut delay = Some(Failure::Delay(SECOND * 3 / 2));
+    add_rule(sim, move |it| {
+        delay.take_if(|_| it.is("Prewrite") && it.keys.contains(&Key::from("z")))
+    });
+    fail(sim, "BatchRollback", Failure::Delay(3_600 * SECOND));
+
+    let error = txn.commit().await.unwrap_err();
+    holder.rollback().await?;
+    sim.sleep(25 * SECOND).await;
+    let rows = other.snapshot().await?.scan(..).count().await?;
+    Ok((error, rows))
+}
+
+#[test]
+fn a_late_one_phase_commit_of_an_unlocked_key_does_not_follow_a_definite_error() {
+    calm(&[]).run(async |sim| {
+        let (error, rows) = fail_before_late_prewrite(&sim).await?;
+        assert!(matches!(error, Error::Locked(_)), "{error}");
+        assert_eq!(rows, 0);
+        Ok(())
+    });
+}
+
+#[test]
+fn an_async_commit_that_a_late_prewrite_of_an_unlocked_key_can_complete_is_undetermined() {
+    calm(&["m"]).run(async |sim| {
+        let (error, rows) = fail_before_late_prewrite(&sim).await?;
+        assert!(matches!(error, Error::Undetermined(_)), "{error}");
+        assert_eq!(rows, 2);
         Ok(())
     });
 }
