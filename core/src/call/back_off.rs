@@ -139,8 +139,11 @@ impl Call<'_> {
         if let Error::Transport(failure) = cause
             && let TransportError::Deadline { .. } = failure.error
         {
-            // The failure began when the request was sent.
-            limit = limit.saturating_sub(self.config().requests.timeout);
+            // The failure began when the request was sent. An attempt with a shorter timeout of its
+            // own was not sent before the call began.
+            let call_age = now.since(self.io.began());
+            let waited = self.config().requests.timeout.min(call_age);
+            limit = limit.saturating_sub(waited);
         }
         let until = self.backoff.retries_until(is_lock_wait(kind), now + limit);
         Some(until.since(now))

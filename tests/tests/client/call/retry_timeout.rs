@@ -90,3 +90,15 @@ fn the_retry_timeout_is_suspended_behind_a_batch_whose_lock_wait_ends_in_a_regio
         Ok(locked.and(released)?)
     });
 }
+
+#[test]
+fn a_read_whose_short_attempts_time_out_is_retried_within_the_retry_timeout() {
+    calm(&[]).run(async |sim| {
+        let client = client_with(&sim, |_| ()).await?;
+        let snapshot = client.with_retry_timeout(20 * SECOND).snapshot().await?;
+        let snapshot = snapshot.with_attempt_timeout(SECOND / 10);
+        fail(&sim, "Get", Failure::Delay(SECOND));
+        assert_eq!(snapshot.get("k").await, Ok(None));
+        Ok(())
+    });
+}
