@@ -42,7 +42,9 @@ impl FeedMachine {
                 .iter()
                 .filter_map(|it| self.stall_of(it))
                 .collect();
-            let previous = self.locks.clone().filter(|it| !it.holders.is_empty());
+            // If `least` has fallen, the last round has not looked for the lock that holds it.
+            let may_still_apply = |it: &LockFindings| it.least == least && !it.holders.is_empty();
+            let previous = self.locks.clone().filter(may_still_apply);
             self.lock_round = RoundSchedule::Running;
             self.steps.push_back(FeedStep::ResolveLocks(LockRound {
                 pieces,

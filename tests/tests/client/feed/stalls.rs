@@ -154,3 +154,30 @@ fn an_older_transaction_that_writes_later_does_not_hide_abandoned_locks() {
         Ok(open.rollback().await?)
     });
 }
+
+#[test]
+fn an_older_open_lock_is_not_taken_for_a_missing_one_after_a_leader_change() {
+    calm(&["m"]).run(async |sim| {
+        let (observer, client) = Observer::connect(&sim, None).await?;
+        let _feed = client.watch("a".."q").await?;
+        let older = client.begin_with(TransactionOptions::pipelined()).await?;
+        sim.sleep(3 * SECOND).await;
+        let newer = client.begin_with(TransactionOptions::pipelined()).await?;
+        newer.put("n", "1").await?;
+        newer.flush().await?;
+        sim.sleep(10 * SECOND).await;
+        older.put("b", "1").await?;
+        older.flush().await?;
+
+        // The new leader resolves only up to the start of `older`.
+        assert!(sim.cluster().move_leader_of("b"));
+        sim.sleep(4 * MINUTE).await;
+        let causes = observer.causes();
+        assert!(!causes.contains(&"stall"), "{causes:?}");
+        let is_split = |it: &Event| matches!(it, Event::FeedSplitForLock { .. });
+        assert_eq!(observer.record.events.count_if(is_split), 0);
+        older.rollback().await?;
+        newer.rollback().await?;
+        Ok(())
+    });
+}
