@@ -110,10 +110,10 @@ impl ScanForUpdate {
         self
     }
 
-    /// Returns the rows in descending order.
+    /// Returns the remaining rows in descending order.
     pub fn reverse(mut self) -> Self {
-        if self.recording.is_some() && !self.candidates.reverse {
-            // The read set needs the rows in order, also those that are already found.
+        if !self.candidates.reverse {
+            // Rows that are found and not returned yet are in the wrong order.
             self.position = ScanPosition::new(self.rest());
             self.candidates.restart(self.rest());
             self.locked.clear();

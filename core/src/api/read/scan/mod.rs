@@ -182,17 +182,14 @@ impl Scan {
         self
     }
 
-    /// Returns the rows in descending key order.
+    /// Returns the [remaining](Self::remaining) rows in descending key order.
     #[doc(alias = "IterReverse")]
     pub fn reverse(mut self) -> Self {
-        if let Some(recording) = &self.recording
-            && !self.cursor.reverse
-        {
-            // The read set needs the rows in order, also those that are already fetched.
-            self.restart(recording.rest.clone());
+        if !self.cursor.reverse {
+            // Rows that are fetched and not returned yet are in the wrong order.
+            self.restart(self.remaining());
+            self.cursor.reverse = true;
         }
-        self.cursor.reverse = true;
-        self.fetcher.parts.clear();
         self
     }
 

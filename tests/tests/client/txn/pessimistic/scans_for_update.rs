@@ -213,3 +213,26 @@ fn skip_locked_sends_few_lock_scans_for_many_prewritten_rows() {
         Ok(())
     });
 }
+
+#[test]
+fn a_scan_for_update_that_is_reversed_after_a_row_returns_the_rest_in_descending_order() {
+    for is_undone in [false, true] {
+        calm(&[]).run(async move |sim| {
+            let client = sim.client().await?;
+            add_jobs(&client).await?;
+            let txn = client.begin_pessimistic().await?;
+            let savepoint = txn.savepoint();
+            txn.put("job/3", "3").await?;
+            let mut scan = txn.scan_for_update(KeyRange::prefix("job/"));
+            scan.try_next().await?;
+
+            let scan = scan.reverse();
+            if is_undone {
+                txn.rollback_to(savepoint)?;
+            }
+            assert_eq!(names(&scan.into_vec().await?), ["4", "3", "2"]);
+            txn.rollback().await?;
+            Ok(())
+        });
+    }
+}

@@ -305,3 +305,22 @@ fn rc_read_of_many_rows() {
         Ok(())
     });
 }
+
+#[test]
+fn a_scan_that_is_reversed_after_a_row_returns_the_rest_in_descending_order() {
+    for page_size in [1, 2, 100] {
+        calm(&[]).run(async move |sim| {
+            let client = sim.client().await?;
+            let txn = client.begin().await?;
+            txn.batch_put((0..5).map(|n| (key(n), "v"))).await?;
+            txn.commit().await?;
+            let snapshot = client.snapshot().await?;
+            let mut scan = snapshot.scan(..).page_size(page_size).prefetch(1);
+            scan.try_next().await?;
+
+            let rows = scan.reverse().into_vec().await?;
+            assert_eq!(rows, [4, 3, 2, 1].map(|n| KvPair::new(key(n), "v")));
+            Ok(())
+        });
+    }
+}
