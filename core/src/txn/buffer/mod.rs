@@ -117,6 +117,8 @@ pub struct MemBuffer {
     /// Whether a key was ever deleted.
     has_deletions: bool,
     refuses_empty_values: bool,
+    /// Whether its flags are the only record of a transaction's locks in TiKV.
+    records_locks: bool,
     /// Whether its transaction has ended.
     is_closed: bool,
     /// Whether its transaction has returned a commit token.
@@ -149,6 +151,7 @@ impl MemBuffer {
             dirty: false,
             has_deletions: false,
             refuses_empty_values: false,
+            records_locks: false,
             is_closed: false,
             is_frozen: false,
             undos: Undos::default(),

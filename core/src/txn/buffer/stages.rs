@@ -225,11 +225,13 @@ impl MemBuffer {
 
     /// Clears the buffer, and keeps its limits (client-go: `Reset`).
     ///
-    /// This also clears the flags that record the locks of a pessimistic transaction. A rollback
-    /// then leaves those locks until they expire, and a commit of later writes fails. To undo the
-    /// writes of a transaction, [revert to](Self::revert_to) a checkpoint instead.
+    /// The buffer of a pessimistic transaction keeps its locked keys, without their values. The
+    /// transaction holds those locks until it ends.
     pub fn reset(&mut self) {
-        self.take_writes();
+        let old = self.take_writes();
+        if self.records_locks {
+            self.copy_locks(&old);
+        }
     }
 
     /// The first record that may be overwritten in place: no stage, checkpoint or reader of

@@ -70,6 +70,12 @@ impl MemBuffer {
         self.refuses_empty_values = true;
     }
 
+    /// Makes [`reset`](Self::reset) keep the locked keys, so that a pessimistic transaction can
+    /// still commit them or roll them back.
+    pub(crate) fn record_locks(&mut self) {
+        self.records_locks = true;
+    }
+
     /// Refuses the application's writes from now on, since no commit would include them.
     pub(crate) fn close(&mut self) {
         self.is_closed = true;
@@ -101,6 +107,7 @@ impl MemBuffer {
         let empty = MemBuffer {
             undos,
             is_frozen: self.is_frozen,
+            records_locks: self.records_locks,
             refuses_empty_values: self.refuses_empty_values,
             key_limit: self.key_limit,
             entry_limit: self.entry_limit,
@@ -112,6 +119,18 @@ impl MemBuffer {
             ..MemBuffer::new()
         };
         std::mem::replace(self, empty)
+    }
+
+    /// Adds the locked keys of `other`, with the flags that describe their locks.
+    pub(super) fn copy_locks(&mut self, other: &MemBuffer) {
+        for entry in other.iter_with_flags(..) {
+            if entry.flags().is_locked() {
+                self.set_flags(entry.key(), &[]);
+                let id = self.find_or_add(entry.key());
+                let flags = entry.flags().persistent();
+                self.table.slot_mut(id).set_flags(flags);
+            }
+        }
     }
 
     /// Frees everything but the keys that are locked, which is all that a rollback needs.

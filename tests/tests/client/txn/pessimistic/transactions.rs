@@ -690,3 +690,27 @@ fn a_late_forced_lock_does_not_hide_a_new_key_from_only_if_exists() {
         });
     }
 }
+
+#[test]
+fn the_locks_from_before_a_reset_of_the_buffer_end_with_the_transaction() {
+    for commits in [false, true] {
+        calm(&["m"]).run(async move |sim| {
+            let client = sim.client().await?;
+            let txn = client.begin_pessimistic().await?;
+            txn.batch_put([("a", "1"), ("y", "1")]).await?;
+            txn.buffer().reset();
+            txn.put("z", "2").await?;
+            if commits {
+                txn.commit().await?;
+            } else {
+                txn.rollback().await?;
+            }
+
+            sim.sleep(Duration::from_secs(1)).await;
+            sim.cluster().assert_no_locks();
+            let stored = ["a", "y", "z"].map(|key| sim.cluster().get(key));
+            assert_eq!(stored, [None, None, commits.then(|| "2".into())]);
+            Ok(())
+        });
+    }
+}
