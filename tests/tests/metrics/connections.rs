@@ -20,6 +20,7 @@ scenarios!(
     visit_batch_request_observations,
     forwarded_requests_name_both_stores,
     a_panic_of_a_stream_is_counted,
+    the_gauges_of_a_dropped_client_are_zero,
 );
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -283,4 +284,14 @@ fn the_connections_of_a_store_that_has_left_are_reset_and_become_idle_series() {
         let left = Vec::from_iter(scrape.samples.iter().filter(|it| names_it(&it.0)));
         assert!(left.is_empty(), "{left:?}");
     });
+}
+
+async fn the_gauges_of_a_dropped_client_are_zero(exporter: Exporter) {
+    let (scene, raw) = connected(|_| {}).await;
+    scene.network.partition(&scene.store().1.to_string());
+    raw.with_timeout(2 * SECOND).get("a").await.unwrap_err();
+    assert!(exporter.sum("requests_in_flight") > 0.0);
+    drop(raw);
+    sleep_ms(60_000).await;
+    exporter.expect(&[("requests_in_flight", 0), ("background_tasks", 0)]);
 }

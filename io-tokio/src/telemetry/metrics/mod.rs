@@ -141,12 +141,16 @@ impl Metrics {
 
     /// Resets the gauges after the driver has closed.
     pub(crate) fn on_closed(&self) {
+        self.reset_gauges();
+        self.series.record_postponed();
+    }
+
+    fn reset_gauges(&self) {
         self.stores.clear(&self.series);
         self.gc.clear(&self.series);
         self.feeds.clear(&self.series);
         let nothing = IoStats::default();
         connections::record_driver(&self.series, &nothing, &nothing);
-        self.series.record_postponed();
     }
 }
 
@@ -154,9 +158,7 @@ impl Drop for Metrics {
     /// Resets the gauges. Otherwise another driver with the same labels would keep the last values
     /// alive.
     fn drop(&mut self) {
-        self.stores.clear(&self.series);
-        self.gc.clear(&self.series);
-        self.feeds.clear(&self.series);
+        self.reset_gauges();
     }
 }
 
