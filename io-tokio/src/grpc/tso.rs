@@ -417,6 +417,8 @@ impl TsoStream {
         let has_requests = state.batcher.queued() + state.batcher.outstanding() > 0;
         if !has_requests && idle_at <= now {
             state.has_task = false;
+            // The task may be waiting for its connection, and will not see the end of that wait.
+            state.is_connecting = false;
             return ControlFlow::Break(TsoStop::Idle);
         }
 

@@ -1,9 +1,11 @@
 //! The client still uses services whose latency always exceeds one of its short internal timeouts.
 
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tikv::TransactionClient;
+use tikv::driver::{Driver, Io, Ticket, TokioDriver, TsoRequest};
 use tikv::pd::ResourceGroup;
 use tikv::stats::Stats;
 use tikv_mock::cluster::pd::tso::service::TsoService;
@@ -12,6 +14,7 @@ use tikv_mock::server::GrpcCluster;
 use tokio::time::{sleep, timeout};
 
 use super::{Setup, secs};
+use crate::wrapper::Wrapper;
 
 fn round_trip(ms: u64) -> Link {
     Link::default().latency(Duration::from_millis(ms) / 2)
@@ -139,4 +142,40 @@ async fn a_rising_load_is_served_up_to_the_rate_of_its_group() {
         assert!((550..780).contains(&above), "{pd_ms} ms: {above}");
         setup.cluster.stop().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sent_timestamp_is_not_withdrawn_after_an_idle_stream_was_slow_to_connect() {
+    let setup = Setup::new().await;
+    let slow_set_up = Link::default().set_up(secs(1) / 2);
+    setup.network.set_link(&setup.pd, slow_set_up);
+    let last_ticket = Arc::new(Mutex::new(Ticket::default()));
+    let started = last_ticket.clone();
+    let driver = Wrapper::new(Arc::new(TokioDriver::new(&setup.config()).unwrap()));
+    let driver: Arc<dyn Driver> = Arc::new(driver.on_start(move |inner, action, reply| {
+        let ticket = inner.start(action, reply);
+        *started.lock().unwrap() = ticket;
+        ticket
+    }));
+    let timestamp = async |limit: Duration| {
+        let request = TsoRequest {
+            url: format!("http://{}", setup.pd).into(),
+            cluster_id: 1,
+            group: None,
+            deadline: driver.now() + limit,
+        };
+        Io::new(&driver, "test").timestamp(&request).await
+    };
+
+    // After `grpc.idle_timeout`, the stream's task ends as soon as its only request has timed out.
+    sleep(secs(200)).await;
+    timestamp(secs(1) / 10).await.unwrap_err();
+    sleep(secs(1)).await;
+    timestamp(secs(1)).await.unwrap();
+
+    setup.cluster.pause_pd(0, true);
+    let mut sent = Box::pin(timestamp(secs(1)));
+    assert!(timeout(secs(1) / 10, &mut sent).await.is_err());
+    let ticket = *last_ticket.lock().unwrap();
+    assert!(!driver.withdraw(ticket));
 }
