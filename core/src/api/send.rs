@@ -225,8 +225,8 @@ impl<M: TikvRequest> Request<M> {
 
     /// Sets the timeout of the call, retries included. With [`over`](Self::over), the timeout
     /// applies to each region separately, and a slow consumer does not use it up: requests that
-    /// have begun continue while the stream is not polled. For a response that is a stream, it
-    /// applies until the stream is open.
+    /// have begun continue while the stream is not polled. For a stream of TiFlash, it applies
+    /// until the stream is open. For the coprocessor's stream, it applies to the whole stream.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.sender.handle.options_mut().timeout = Some(timeout);
         self

@@ -80,7 +80,7 @@ impl Transaction {
         Ok(self.get(key).await?.is_some())
     }
 
-    /// Returns the rows of a range in key order, as a stream that fetches one page at a time
+    /// Returns the rows of a range in key order, as a stream that fetches them in pages
     /// (client-go: `Iter`, `IterReverse`).
     ///
     /// Writes that the transaction makes during the scan are visible only in pages that have not
