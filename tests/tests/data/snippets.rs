@@ -1,6 +1,6 @@
 //! The examples of the book that are only compiled. Those of the guide run, in `book_guide.rs`.
 
-use tikv::{Config, Result, TransactionClient};
+use tikv::{Result, TransactionClient};
 
 fn file() -> std::result::Result<tikv::Config, Box<dyn std::error::Error>> {
     // ANCHOR: file

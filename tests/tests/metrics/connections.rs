@@ -288,7 +288,7 @@ fn the_connections_of_a_store_that_has_left_are_reset_and_become_idle_series() {
 
 async fn the_gauges_of_a_dropped_client_are_zero(exporter: Exporter) {
     let (scene, raw) = connected(|_| {}).await;
-    scene.network.partition(&scene.store().1.to_string());
+    scene.network.partition(scene.store().1);
     raw.with_timeout(2 * SECOND).get("a").await.unwrap_err();
     assert!(exporter.sum("requests_in_flight") > 0.0);
     drop(raw);
