@@ -66,7 +66,7 @@ impl TransactionClient {
         };
         loop {
             let batch_result = boxed(deletion.next_batch()).await;
-            if matches!(batch_result, Ok(BatchOutcome::NoRowsLeft)) {
+            if matches!(batch_result, Ok(DeletionStep::NoRowsLeft)) {
                 return Ok(deletion.deleted_rows);
             }
             // Progress is reported before an error is returned, so that the caller can resume.
@@ -91,27 +91,27 @@ struct BatchedDeletion {
 }
 
 /// The outcome of an attempt to delete the next batch.
-enum BatchOutcome {
+enum DeletionStep {
     Deleted,
     NoRowsLeft,
 }
 
 impl BatchedDeletion {
     /// Deletes the next batch, if any row is left.
-    async fn next_batch(&mut self) -> Result<BatchOutcome> {
+    async fn next_batch(&mut self) -> Result<DeletionStep> {
         if self.pending.is_empty() {
             let rows = self.next_page().await?.into_iter().flatten();
             self.pending = rows.map(|row| (row.into_parts().0, None)).collect();
         }
         let Some((first, _)) = self.pending.first() else {
-            return Ok(BatchOutcome::NoRowsLeft);
+            return Ok(DeletionStep::NoRowsLeft);
         };
         self.rest = KeyRange::new(first, self.rest.end().cloned());
         let max_bytes = BATCH_BYTES.min(self.client.handle.call_options.config.txn.max_bytes);
         let len = batch_len(&self.pending, max_bytes);
         let batch: Vec<_> = self.pending.drain(..len).collect();
         self.commit(&batch).await?;
-        Ok(BatchOutcome::Deleted)
+        Ok(DeletionStep::Deleted)
     }
 
     /// Lists the next keys. Takes a new snapshot if GC has passed the current one.
