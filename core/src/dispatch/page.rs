@@ -168,9 +168,10 @@ impl Page {
         } else {
             Ordering::Less
         };
-        let mut rows = self.iter().enumerate();
-        let (_, (mut previous, _)) = rows.next()?;
-        for (index, (key, _)) in rows {
+        let (mut previous, _) = self.iter().next()?;
+        // An enumerated iterator is not inlined here, which costs about 20 instructions a row.
+        for index in 1..self.len() {
+            let (key, _) = self.row(index);
             if previous.cmp(key) != order {
                 return Some(index);
             }
