@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join;
-use tikv_core::{Error, ErrorKind, Mode, Timestamp, TransactionOptions};
+use tikv_core::{Error, ErrorKind, Mode, Outcome, Timestamp, TransactionOptions};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
@@ -713,4 +713,19 @@ fn the_locks_from_before_a_reset_of_the_buffer_end_with_the_transaction() {
             Ok(())
         });
     }
+}
+
+#[test]
+fn writes_that_a_reset_drops_after_the_commit_token_are_settled_as_not_committed() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let txn = client.begin_pessimistic().await?;
+        txn.put("a", "1").await?;
+        let token = txn.commit_token()?.unwrap();
+        txn.buffer().reset();
+        txn.commit().await?;
+        assert_eq!(client.settle(&token).await?, Outcome::NotCommitted);
+        assert_eq!(sim.cluster().get("a"), None);
+        Ok(())
+    });
 }
