@@ -40,6 +40,8 @@ pub enum Client {
     Tikv,
     /// This client with group commit; only if it is named
     TikvGroup,
+    /// This client with `grpc.connections = 1`; only if it is named
+    TikvOneConnection,
     /// This client with pessimistic transactions; only for busy keys
     TikvPessimistic,
     /// This client with metrics, from `--metrics-program`; only if it is named
@@ -75,7 +77,11 @@ impl Client {
     pub fn is_own(self) -> bool {
         matches!(
             self,
-            Client::Tikv | Client::TikvGroup | Client::TikvPessimistic | Client::TikvMetrics
+            Client::Tikv
+                | Client::TikvGroup
+                | Client::TikvOneConnection
+                | Client::TikvPessimistic
+                | Client::TikvMetrics
         )
     }
 
@@ -96,6 +102,7 @@ impl Client {
             }
             Client::Tikv
             | Client::TikvGroup
+            | Client::TikvOneConnection
             | Client::TikvMetrics
             | Client::TikvRelease
             | Client::TikvReleaseGroup
@@ -172,6 +179,7 @@ impl Load {
             Client::Tikv | Client::TikvPessimistic => self.report(Own::connect).await,
             Client::TikvMetrics => crate::recorder::record(self.report(Own::connect)).await,
             Client::TikvGroup => self.report(Own::connect_with_group_commit).await,
+            Client::TikvOneConnection => self.report(Own::connect_with_one_connection).await,
             Client::TikvClient | Client::TikvClientPessimistic => {
                 self.report(original::other::Other::connect).await
             }
@@ -284,7 +292,17 @@ struct Own {
 
 impl Own {
     async fn connect(pd: &str) -> Self {
-        let client = tikv::connect(pd).await.unwrap();
+        Own::connect_with(pd, tikv::Config::default()).await
+    }
+
+    async fn connect_with_one_connection(pd: &str) -> Self {
+        let mut config = tikv::Config::default();
+        config.grpc.connections = 1;
+        Own::connect_with(pd, config).await
+    }
+
+    async fn connect_with(pd: &str, config: tikv::Config) -> Self {
+        let client = config.connect(pd).await.unwrap();
         let version = client.current_timestamp().await.unwrap();
         Own { client, version }
     }

@@ -614,6 +614,7 @@ impl Run<'_> {
             client,
             Client::Tikv
                 | Client::TikvGroup
+                | Client::TikvOneConnection
                 | Client::TikvPessimistic
                 | Client::TikvMetrics
                 | Client::TikvRelease
@@ -719,6 +720,7 @@ fn name(client: Client) -> &'static str {
     match client {
         Client::Tikv => "this client",
         Client::TikvGroup => "this client with group commit",
+        Client::TikvOneConnection => "this client with one connection",
         Client::TikvPessimistic => "this client with pessimistic transactions",
         Client::TikvMetrics => "this client with metrics",
         Client::TikvRelease => "the other release",

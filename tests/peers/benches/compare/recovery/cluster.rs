@@ -66,6 +66,13 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Kills the servers, and frees the ports for another cluster. Fails if a server has ended by
+    /// itself.
+    pub async fn stop(mut self) -> Result {
+        self.forwarders.shutdown().await;
+        self.check_running()
+    }
+
     /// Stops PD's balancing, and its eviction of stores. On a busy machine it would otherwise find a
     /// store slow, and refuse to move leaders to it for the rest of the run.
     async fn stop_scheduling(&mut self) -> Result {

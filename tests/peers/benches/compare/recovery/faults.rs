@@ -1,6 +1,6 @@
 //! The faults of servers, and the load that runs during each.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use tokio::time::{interval, sleep};
 
@@ -112,8 +112,11 @@ async fn cause(fault: Fault, cluster: &mut Cluster) -> Result<Option<StalledStor
     let seconds_left = match fault {
         Fault::None => 8,
         Fault::Splits => {
+            // A split at the key of an earlier run would change nothing. These keys increase and
+            // precede those of the load, so each splits the region that the clients use.
+            let suffix = format!("split/{}", UNIX_EPOCH.elapsed()?.as_millis());
             for region in (0..REGIONS).step_by(REGIONS / SPLITS) {
-                let keys = [key(region, "split")];
+                let keys = [key(region, &suffix)];
                 cluster.admin.regions().split_at(keys).await?;
                 sleep(SECOND / 10).await;
             }

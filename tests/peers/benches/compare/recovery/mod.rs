@@ -3,6 +3,7 @@
 //! ```text
 //! just compare recovery FOLDER
 //! just compare recovery FOLDER --events pd-leader,pd-restart --timeouts 5s
+//! just compare recovery FOLDER --rounds 3 --timeouts 1s,5s --raw recovery.tsv
 //! just compare recovery FOLDER --events rolling --timeouts 30s,30s,30s --log-slow-calls
 //! COMPARE_PROFILE=dev just compare recovery FOLDER      without optimization, which builds faster
 //! ```
@@ -21,9 +22,10 @@
 //! A stall stops some threads of one store, which needs Linux. PD moves its leaders 3 s later. Each
 //! region is then only read or only written, so that the calls that do not hang repair no route.
 //!
-//! Each event runs once for each timeout. Only the restart to new addresses runs just with the
-//! last one. All clients have one-phase and async commit on, and otherwise their defaults.
-//! Only the retries of `tikv-client` are raised, so that they last as long as the timeout.
+//! Each round has a new cluster, on which each fault runs once for each timeout. Only the restart
+//! to new addresses runs just with the last one. The locks are measured once, in the last round.
+//! All clients have one-phase and async commit on, and otherwise their defaults. Only the retries
+//! of `tikv-client` are raised, so that they last as long as the timeout.
 //!
 //! # The columns
 //!
@@ -65,6 +67,7 @@ mod links;
 mod locks;
 pub mod probe;
 mod proxy;
+mod raw;
 #[path = "../../../../examples/chaos/servers.rs"]
 #[allow(dead_code, reason = "shared with `just chaos`")]
 mod servers;
@@ -85,6 +88,7 @@ use clients::{Program, Settings};
 use cluster::Cluster;
 use faults::Fault;
 use locks::Writer;
+use raw::RawFile;
 
 /// The rows of the first table: name, title, fault.
 const FAULTS: [(&str, &str, Fault); 12] = [
@@ -135,6 +139,13 @@ pub struct Args {
     /// The timeouts of the calls; separated by commas. Repeat one to repeat its runs.
     #[arg(long, value_delimiter = ',', default_value = "1s,5s,30s", value_parser = humantime::parse_duration)]
     timeouts: Vec<Duration>,
+    /// How often the faults are measured, each time on a new cluster.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
+    rounds: u8,
+    /// Write each measurement of a fault to this file, as tab-separated values. A relative path
+    /// starts in tests/peers.
+    #[arg(long)]
+    raw: Option<PathBuf>,
     /// Print each delayed call of all clients, and the attempts of those of this client.
     #[arg(long)]
     log_slow_calls: bool,
@@ -147,6 +158,12 @@ pub struct Args {
     /// A new folder in this one gets the data and the logs. It is kept only after a failure.
     #[arg(long, default_value = "target/recovery")]
     dir: PathBuf,
+}
+
+impl Args {
+    fn has_event(&self, name: &str) -> bool {
+        self.events.is_empty() || self.events.iter().any(|it| it == name)
+    }
 }
 
 fn event_names() -> PossibleValuesParser {
@@ -188,20 +205,40 @@ pub async fn run(args: &Args, go: &Path) -> Result {
 }
 
 async fn measure(args: &Args, programs: &[Program], dir: &Path) -> Result {
-    let is_chosen = |name| args.events.is_empty() || args.events.iter().any(|it| it == name);
-    let faults = Vec::from_iter(FAULTS.into_iter().filter(|it| is_chosen(it.0)));
-    let locks = Vec::from_iter(LOCKS.into_iter().filter(|it| is_chosen(it.0)));
-    let cluster = &mut Cluster::start(&args.programs, dir, args.port).await?;
-    let version = cluster.servers.stores[0].program_version()?;
-    let titles = crate::cell(programs.iter().map(|it| it.title.to_owned()));
-    println!(
-        "TiKV {version}, {} calls a second. Each cell: {titles}",
-        args.rate
-    );
+    let mut raw = RawFile::create(args.raw.as_deref())?;
+    for round in 0..args.rounds {
+        let dir = dir.join(format!("round-{round}"));
+        let mut cluster = Cluster::start(&args.programs, &dir, args.port).await?;
+        let version = cluster.servers.stores[0].program_version()?;
+        let titles = crate::cell(programs.iter().map(|it| it.title.to_owned()));
+        if round > 0 {
+            println!();
+        }
+        println!(
+            "TiKV {version}, {} calls a second. Each cell: {titles}",
+            args.rate
+        );
+        measure_faults(args, programs, &mut cluster, round, &mut raw).await?;
+        if round + 1 == args.rounds {
+            measure_locks(args, programs, &mut cluster).await?;
+        }
+        cluster.stop().await?;
+    }
+    Ok(())
+}
+
+async fn measure_faults(
+    args: &Args,
+    programs: &[Program],
+    cluster: &mut Cluster,
+    round: u8,
+    raw: &mut RawFile,
+) -> Result {
+    let faults = Vec::from_iter(FAULTS.into_iter().filter(|it| args.has_event(it.0)));
     if !faults.is_empty() {
         tables::print_fault_header();
     }
-    for (_, title, fault) in faults {
+    for (name, title, fault) in faults {
         // Each store has only one other address.
         let skipped = if fault == Fault::NewAddresses {
             args.timeouts.len() - 1
@@ -216,21 +253,28 @@ async fn measure(args: &Args, programs: &[Program], dir: &Path) -> Result {
             let run = faults::measure(fault, cluster, programs, settings, args.rate).await?;
             let is_of_pd = matches!(fault, Fault::PdLeader | Fault::PdRestart);
             tables::print_fault(title, timeout, &run, is_of_pd);
+            raw.write(name, timeout, round, programs, &run)?;
             if args.log_slow_calls {
                 tables::print_slow_calls(&run.measured);
             }
         }
     }
-    if !locks.is_empty() {
-        let writers = locks.iter().map(|it| Writer {
-            has_committed: it.2,
-            has_many_transactions: it.3,
-        });
-        let measured = locks::measure(&Vec::from_iter(writers), cluster, programs).await?;
-        tables::print_lock_header();
-        for ((_, title, ..), measured) in locks.iter().zip(measured) {
-            tables::print_locks(title, &measured);
-        }
+    Ok(())
+}
+
+async fn measure_locks(args: &Args, programs: &[Program], cluster: &mut Cluster) -> Result {
+    let locks = Vec::from_iter(LOCKS.into_iter().filter(|it| args.has_event(it.0)));
+    if locks.is_empty() {
+        return Ok(());
     }
-    cluster.check_running()
+    let writers = locks.iter().map(|it| Writer {
+        has_committed: it.2,
+        has_many_transactions: it.3,
+    });
+    let measured = locks::measure(&Vec::from_iter(writers), cluster, programs).await?;
+    tables::print_lock_header();
+    for ((_, title, ..), measured) in locks.iter().zip(measured) {
+        tables::print_locks(title, &measured);
+    }
+    Ok(())
 }
