@@ -27,6 +27,12 @@ ci *steps:
 book:
     mdbook build docs --open
 
+# Draws the book's charts again from docs/src/*.tsv; needs Python 3.11
+[group('documents and generated code')]
+charts:
+    .ci/install charts
+    "${CARGO_TARGET_DIR:-target}/tools/charts/bin/python" docs/charts/draw.py
+
 # API documentation; warnings are errors
 [group('documents and generated code')]
 doc:
