@@ -1,4 +1,4 @@
-//! The paths of all public items and re-exports of the releases `764d7d0` to 0.1.2.
+//! The paths of all public items and re-exports of the releases `764d7d0` to 0.1.3.
 //!
 //! `.ci/semver` checks an item only in the crate that defines it.
 //!
@@ -464,4 +464,99 @@ fn the_stepper_and_the_kinds_of_jitter_exist() {
     let call = stepper.start(async { 1 });
     assert!(stepper.poll_action().is_none());
     assert_eq!(stepper.poll_result(), Some((call, 1)));
+}
+
+/// The items that 0.1.3 has added to the stepper.
+#[test]
+fn a_stepper_has_a_clock_and_events() {
+    use std::sync::Arc;
+    use std::task::Waker;
+
+    use tikv::driver::{Instant, Stepper, StepperEvent, Ticket};
+
+    let _: fn(&mut Stepper<()>, Ticket) = Stepper::handle_connecting;
+    let _: fn(&mut Stepper<()>, Ticket) -> bool = Stepper::handle_connected;
+    let _: fn(Ticket) -> StepperEvent = StepperEvent::Ended;
+    let _: fn(Arc<str>) -> StepperEvent = tikv_core::driver::StepperEvent::Reconnect;
+    let mut stepper = Stepper::<()>::with_clock(7, || Instant::ZERO, Waker::noop().clone());
+    stepper.set_spaces_timestamps(true);
+    assert!(stepper.driver().spaces_timestamps());
+    assert_eq!(stepper.poll_event(), None::<StepperEvent>);
+}
+
+/// The items that 0.1.3 has added for transports.
+#[test]
+fn the_messages_and_rules_of_a_transport_exist() {
+    use std::sync::Arc;
+
+    use bytes::Bytes;
+    use tikv_core::driver::{Endpoint, Instant, TransportError, TsoRequest};
+    use tikv_core::tso::TsoGrant;
+    use tikv_core::wire::{Command, Response};
+
+    let _: fn(&Command) -> bool = Command::reads_several_rows;
+    let _: fn(&Response, Option<u64>) -> bool = Response::suggests_wrong_store;
+    let _: fn(&Arc<str>, u32, &str) -> TransportError = tikv_core::batch_commands::status_error;
+    let _ = tikv_core::wire::batch_commands::status_error;
+    let store = Endpoint::store(1, "tikv:20160");
+    assert_eq!(store.forwarding_header(), "tikv-forwarded-host");
+    let pd = Endpoint::pd("http://pd:2379");
+    assert_eq!(pd.forwarding_header(), "pd-forwarded-host");
+
+    let request = TsoRequest {
+        url: pd.address().clone(),
+        cluster_id: 1,
+        group: None,
+        deadline: Instant::ZERO,
+    };
+    assert_eq!(request.path(), "/pdpb.PD/Tso");
+    let message = Bytes::from_static(b"\x0a\x02\x08\x01\x10\x02");
+    assert_eq!(request.encode(2), message);
+    let response = Bytes::from_static(b"\x10\x02\x1a\x04\x08\x05\x10\x07");
+    let grant = TsoGrant::decode(response, pd.address()).unwrap();
+    assert_eq!((grant.physical, grant.logical, grant.count), (5, 7, 2));
+}
+
+/// The events that 0.1.3 has added.
+#[test]
+fn the_events_of_an_avoided_store_exist() {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use tikv::driver::Event;
+
+    let _ = |event: Event| match event {
+        Event::StoreAvoided {
+            store,
+            address,
+            reason,
+            ..
+        } => {
+            let _: (u64, Arc<str>, &'static str) = (store, address, reason);
+        }
+        Event::StoreNoLongerAvoided {
+            store,
+            address,
+            after,
+            ..
+        } => {
+            let _: (u64, Arc<str>, Duration) = (store, address, after);
+        }
+        _ => {}
+    };
+}
+
+/// The items that 0.1.3 has added to `tikv-mock`.
+#[test]
+fn a_simulation_has_processes_and_a_fault_duration() {
+    use std::time::Duration;
+
+    use tikv_mock::{Sim, Simulation, TransactionClient};
+
+    let _: fn(Simulation, Duration) -> Simulation = Simulation::fault_duration;
+    let _ = async |sim: Sim| {
+        let main = async |_: TransactionClient| 1_u8;
+        let output: u8 = sim.process("main", main).await;
+        assert_eq!(output, 1);
+    };
 }

@@ -1,6 +1,6 @@
 //! Format 1 of the command line: the commands, flags, output and exit statuses that scripts depend on.
 //!
-//! All expected values are literals, taken from the releases `764d7d0` to `65b3d06b` (0.1.2).
+//! All expected values are literals, taken from the releases `764d7d0` to 0.1.3.
 //! If a test here fails, repair the code and keep the value. New commands, flags and JSON fields do
 //! not fail these tests. `src/copy/tests/released.rs` reads the files and records that the releases
 //! have written.
@@ -9,6 +9,7 @@ mod cluster;
 mod data;
 #[cfg(target_os = "linux")]
 mod recipes;
+mod times;
 mod usage;
 
 use serde_json::Value;
