@@ -50,7 +50,7 @@ BLUE, ORANGE, BROWN, GREEN = "#0969da", "#e69f00", "#9a4d00", "#009e73"
 YCSB_CLIENTS = [
     Client("tikv-metrics", "this client", BLUE, "o"),
     Client("go", "client-go, default", ORANGE, "s"),
-    Client("go-causal", "client-go, causal", BROWN, "D"),
+    Client("go-causal", "client-go, causal consistency", BROWN, "D"),
     Client("tikv-client", "tikv-client 0.4", GREEN, "^"),
 ]
 WORKLOADS = {
@@ -71,7 +71,7 @@ EVENTS = {
     "none": "no fault",
     "splits": "30 splits",
     "rolling": "a rolling restart",
-    "moving": "the same to new\naddresses",
+    "moving": "a restart to\nnew addresses",
     "kill": "a killed store",
     "freeze": "a frozen store",
     "read-pool": "a stalled read pool",
@@ -116,7 +116,7 @@ def ycsb_panels() -> list[Panel]:
     return [
         panel("throughput\n(higher is better)", "per_second", is_higher_better=True),
         panel("p99 latency\n(lower is better)", "p99_us", is_higher_better=False),
-        panel("the client's CPU time\n(lower is better)", "cpu", is_higher_better=False),
+        panel("the client's CPU time per call\n(lower is better)", "cpu", is_higher_better=False),
     ]
 
 
@@ -202,7 +202,7 @@ def main() -> None:
     )
     draw(
         folder / "recovery.svg",
-        f"Lower is better, and the axes are logarithmic. {spread}",
+        f"Lower is better. The axes are logarithmic above 1. {spread}",
         recovery_panels(),
         EVENTS,
         RECOVERY_CLIENTS,
