@@ -13,6 +13,7 @@
 //! | `mod` | the buffer: reads, sizes, memory |
 //! | `write` | sets, deletions, flag updates, limits |
 //! | `stages` | stages, checkpoints, history, discarding the values |
+//! | `reset` | clearing the buffer, and the locks that outlive that |
 //! | `compact` | freeing replaced values |
 //! | `undos` | whether writes were undone after a reader copied them |
 //! | `emptied` | ranges in which all stored rows are deleted |
@@ -39,6 +40,7 @@ mod iter;
 mod log;
 pub mod merge;
 mod overlay;
+mod reset;
 mod stages;
 mod table;
 mod undos;
@@ -47,6 +49,7 @@ mod write;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
@@ -117,8 +120,9 @@ pub struct MemBuffer {
     /// Whether a key was ever deleted.
     has_deletions: bool,
     refuses_empty_values: bool,
-    /// Whether its flags are the only record of a transaction's locks in TiKV.
-    records_locks: bool,
+    /// The keys that were locked at a reset, with the flags of their locks. It is `None` unless the
+    /// flags are the only record of a transaction's locks in TiKV.
+    locks_before_reset: Option<BTreeMap<Key, KeyFlags>>,
     /// Whether its transaction has ended.
     is_closed: bool,
     /// Whether its transaction has returned a commit token.
@@ -151,7 +155,7 @@ impl MemBuffer {
             dirty: false,
             has_deletions: false,
             refuses_empty_values: false,
-            records_locks: false,
+            locks_before_reset: None,
             is_closed: false,
             is_frozen: false,
             undos: Undos::default(),

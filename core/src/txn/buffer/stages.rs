@@ -223,20 +223,6 @@ impl MemBuffer {
         self.emptied = None;
     }
 
-    /// Clears the buffer, and keeps its limits (client-go: `Reset`).
-    ///
-    /// The buffer of a pessimistic transaction keeps its locked keys, without their values. The
-    /// transaction holds those locks until it ends. If it has already returned a commit token, the
-    /// locks stay until they expire instead.
-    pub fn reset(&mut self) {
-        let old = self.take_writes();
-        // After `commit_token`, a commit of the locks alone would make `settle` report the dropped
-        // writes as committed.
-        if self.records_locks && !self.is_frozen {
-            self.copy_locks(&old);
-        }
-    }
-
     /// The first record that may be overwritten in place: no stage, checkpoint or reader of
     /// sealed values needs its current value.
     pub(super) fn in_place_from(&self) -> RecordIndex {

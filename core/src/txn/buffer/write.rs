@@ -70,12 +70,6 @@ impl MemBuffer {
         self.refuses_empty_values = true;
     }
 
-    /// Makes [`reset`](Self::reset) keep the locked keys, so that a pessimistic transaction can
-    /// still commit them or roll them back.
-    pub(crate) fn record_locks(&mut self) {
-        self.records_locks = true;
-    }
-
     /// Refuses the application's writes from now on, since no commit would include them.
     pub(crate) fn close(&mut self) {
         self.is_closed = true;
@@ -99,15 +93,15 @@ impl MemBuffer {
         self.total_limit
     }
 
-    /// Takes out everything that was written, to be flushed. The limits stay, and earlier
-    /// checkpoints, cursors and snapshots become invalid.
+    /// Takes out everything that was written, to be flushed. The limits and the locks from before a
+    /// reset stay. Earlier checkpoints, cursors and snapshots become invalid.
     pub(crate) fn take_writes(&mut self) -> MemBuffer {
         let mut undos = std::mem::take(&mut self.undos);
         undos.record(0);
         let empty = MemBuffer {
             undos,
             is_frozen: self.is_frozen,
-            records_locks: self.records_locks,
+            locks_before_reset: self.locks_before_reset.take(),
             refuses_empty_values: self.refuses_empty_values,
             key_limit: self.key_limit,
             entry_limit: self.entry_limit,
@@ -119,18 +113,6 @@ impl MemBuffer {
             ..MemBuffer::new()
         };
         std::mem::replace(self, empty)
-    }
-
-    /// Adds the locked keys of `other`, with the flags that describe their locks.
-    pub(super) fn copy_locks(&mut self, other: &MemBuffer) {
-        for entry in other.iter_with_flags(..) {
-            if entry.flags().is_locked() {
-                self.set_flags(entry.key(), &[]);
-                let id = self.find_or_add(entry.key());
-                let flags = entry.flags().persistent();
-                self.table.slot_mut(id).set_flags(flags);
-            }
-        }
     }
 
     /// Frees everything but the keys that are locked, which is all that a rollback needs.
@@ -401,7 +383,7 @@ impl MemBuffer {
         Ok(())
     }
 
-    fn find_or_add(&mut self, key: &[u8]) -> EntryId {
+    pub(super) fn find_or_add(&mut self, key: &[u8]) -> EntryId {
         if let Some(id) = self.last.get(&self.table, key) {
             return id;
         }

@@ -358,6 +358,7 @@ impl LockTable {
         let entries = buffer.iter_with_flags(..);
         let locked = entries.filter(|entry| entry.flags().is_locked());
         let others = self.statement_keys().cloned().chain(keys_of_calls);
+        let others = others.chain(buffer.keys_locked_before_reset().cloned());
         let keys = sorted_keys(locked.map(|it| it.to_key()).chain(others).collect());
         let up_to = Some(self.for_update_ts);
         Release { keys, up_to }

@@ -716,6 +716,45 @@ fn the_locks_from_before_a_reset_of_the_buffer_end_with_the_transaction() {
 }
 
 #[test]
+fn a_commit_without_writes_after_a_reset_needs_no_prewrite_and_releases_the_locks() {
+    calm(&["m"]).run(async |sim| {
+        let client = sim.client().await?.with_timeout(Duration::from_secs(3));
+        let txn = client.begin_pessimistic().await?;
+        txn.batch_put([("a", "1"), ("y", "1")]).await?;
+        txn.buffer().reset();
+        txn.put("z", "1").await?;
+        txn.buffer().reset();
+        assert!(txn.buffer().is_empty());
+
+        sim.cluster()
+            .on_request(|request| (request.command == "Prewrite").then_some(Failure::ServerIsBusy));
+        assert_eq!(txn.commit().await?.commit_ts, None);
+        sim.sleep(Duration::from_secs(1)).await;
+        sim.cluster().assert_no_locks();
+        Ok(())
+    });
+}
+
+#[test]
+fn keys_that_were_locked_before_a_reset_can_be_written_again() {
+    calm(&["m"]).run(async |sim| {
+        let client = sim.client().await?;
+        let txn = client.begin_pessimistic().await?;
+        txn.batch_put([("a", "1"), ("b", "1"), ("y", "1")]).await?;
+        txn.buffer().reset();
+        txn.put("b", "2").await?;
+        txn.buffer().put(b"y", b"2")?;
+        txn.commit().await?;
+
+        sim.sleep(Duration::from_secs(1)).await;
+        sim.cluster().assert_no_locks();
+        let stored = ["a", "b", "y"].map(|key| sim.cluster().get(key));
+        assert_eq!(stored, [None, Some("2".into()), Some("2".into())]);
+        Ok(())
+    });
+}
+
+#[test]
 fn writes_that_a_reset_drops_after_the_commit_token_are_settled_as_not_committed() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
@@ -726,6 +765,7 @@ fn writes_that_a_reset_drops_after_the_commit_token_are_settled_as_not_committed
         txn.commit().await?;
         assert_eq!(client.settle(&token).await?, Outcome::NotCommitted);
         assert_eq!(sim.cluster().get("a"), None);
+        sim.cluster().assert_no_locks();
         Ok(())
     });
 }
