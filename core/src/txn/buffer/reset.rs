@@ -12,8 +12,9 @@ use crate::base::Key;
 impl MemBuffer {
     /// Clears the buffer, and keeps its limits (client-go: `Reset`).
     ///
-    /// A pessimistic transaction holds its locks until it ends. If it writes and locks nothing
-    /// after the reset, its commit only releases them.
+    /// A reset does not release the locks of a pessimistic transaction, and its commit fails if it
+    /// has lost one of them. But if it writes and locks nothing after the reset, its commit only
+    /// releases them.
     pub fn reset(&mut self) {
         let old = self.take_writes();
         let Some(locks) = &mut self.locks_before_reset else {
@@ -36,12 +37,17 @@ impl MemBuffer {
         self.locks_before_reset.iter().flat_map(BTreeMap::keys)
     }
 
-    /// Marks the keys from before a reset as locked again, so that a commit includes them.
+    /// Marks the keys from before a reset as locked again, if there is something to commit. One of
+    /// them is the commit's primary.
+    ///
+    /// Those locks alone are no reason for a commit. It could fail, and after `commit_token` it
+    /// would make `settle` report the dropped writes as committed.
     pub(crate) fn restore_locks(&mut self) {
-        let Some(locks) = &mut self.locks_before_reset else {
+        if self.keys_locked_before_reset().next().is_none() || !self.has_writes_or_locks() {
             return;
-        };
-        for (key, lock_flags) in std::mem::take(locks) {
+        }
+        let locks = self.locks_before_reset.replace(BTreeMap::new());
+        for (key, lock_flags) in locks.unwrap_or_default() {
             // This creates the entry if the key has none.
             self.set_flags(&key, &[]);
             let id = self.find_or_add(&key);
@@ -51,5 +57,10 @@ impl MemBuffer {
                 slot.set_flags(slot.flags().union(lock_flags));
             }
         }
+    }
+
+    fn has_writes_or_locks(&self) -> bool {
+        let mut entries = self.iter_with_flags(..);
+        entries.any(|it| it.has_value() || it.flags().is_locked())
     }
 }

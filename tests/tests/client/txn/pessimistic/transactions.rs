@@ -762,6 +762,8 @@ fn writes_that_a_reset_drops_after_the_commit_token_are_settled_as_not_committed
         txn.put("a", "1").await?;
         let token = txn.commit_token()?.unwrap();
         txn.buffer().reset();
+        // An entry without a value or a lock is nothing to commit.
+        txn.buffer().update_flags(b"q", &[])?;
         txn.commit().await?;
         assert_eq!(client.settle(&token).await?, Outcome::NotCommitted);
         assert_eq!(sim.cluster().get("a"), None);
