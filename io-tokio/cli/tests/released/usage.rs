@@ -96,6 +96,12 @@ async fn help_names_the_defaults() {
     for line in ["-h", "help", "help get"] {
         assert!(tikv(&cluster, line).await.ok().contains("Usage: tikv"));
     }
+}
+
+/// `.ci/regress` skips this test, since it runs the tests of a release on a later version.
+#[tokio::test]
+async fn the_printed_version_is_that_of_the_package() {
+    let cluster = start().await;
     for line in ["-V", "--version"] {
         let expected = format!("tikv {}\n", env!("CARGO_PKG_VERSION"));
         assert_eq!(tikv(&cluster, line).await.ok(), expected);
