@@ -12,7 +12,7 @@ use super::scope::{FeedScope, RAW_BOUNDS, RegionLeader, is_transactional};
 use crate::backoff::budget;
 use crate::base::error::refusal::Refusal;
 use crate::base::{
-    BackoffKind, Error, Feature, Instant, Key, KeyRange, Result, Timestamp, Unsupported,
+    BackoffKind, Error, Feature, Key, KeyRange, Result, Timestamp, Unsupported, Why, boxed,
 };
 use crate::call::Call;
 use crate::cluster::LookupKey;
@@ -21,7 +21,7 @@ use crate::dispatch::{
 };
 use crate::plant;
 use crate::routing::CachedRegion;
-use crate::task::{ByteLimit, unordered};
+use crate::task::{ByteLimit, unordered, until};
 use crate::telemetry::event::Event;
 use crate::txn::key_error::KeyFailure;
 use crate::txn::snapshot::ReadServices;
@@ -90,8 +90,12 @@ impl FeedLookups {
         let stop_at = call
             .deadline()
             .map(|end| call.now() + end.since(call.now()) / 2);
-        self.locate(&lookup, &self.scope.range, stop_at, &mut leaders)
-            .await?;
+        let locating = self.locate(&lookup, &self.scope.range, &mut leaders);
+        match until(call.io(), stop_at, Why::ChangeFeed, boxed(locating)).await {
+            // The feed itself looks up the other regions.
+            Err(Error::DeadlineExceeded(_)) => {}
+            ended => ended??,
+        }
         Ok((start, leaders))
     }
 
@@ -176,12 +180,10 @@ impl FeedLookups {
     }
 
     /// Finds the regions of a range, and adds their leaders to `leaders`, until the first error.
-    /// From `stop_at` on, it stops after the next leader.
     pub(super) async fn locate(
         &self,
         call: &Call<'_>,
         range: &KeyRange,
-        stop_at: Option<Instant>,
         leaders: &mut Vec<RegionLeader>,
     ) -> Result<()> {
         let cluster = &self.handle.cluster;
@@ -203,9 +205,6 @@ impl FeedLookups {
         let mut results = unordered(lookups, CONCURRENCY);
         while let Some(leaders_of_part) = results.try_next().await? {
             leaders.extend(leaders_of_part);
-            if stop_at.is_some_and(|at| call.now() >= at) {
-                break;
-            }
         }
         Ok(())
     }
@@ -225,8 +224,9 @@ impl FeedLookups {
                 Err(error) => Err(error),
             };
             let leader = match result {
-                // Other calls fail at once during a flashback. A feed waits for its end.
-                Err(error @ Error::Region(_)) => {
+                // Other calls fail at once during a flashback, and at `stores.max_in_flight`. A feed
+                // waits for the end of both.
+                Err(error @ (Error::Region(_) | Error::TooManyRequests { .. })) => {
                     call.back_off(BackoffKind::RegionScheduling, error).await?;
                     continue;
                 }

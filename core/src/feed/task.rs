@@ -422,7 +422,7 @@ impl<'a> FeedTask<'a> {
                     boxed(lookups.prepare(&call, preparation)).await?;
                 }
                 // Boxed, since many jobs can wait for their backoff.
-                boxed(lookups.locate(&call, &job.range, None, &mut leaders)).await
+                boxed(lookups.locate(&call, &job.range, &mut leaders)).await
             };
             let error = located.await.err();
             let now = call.now();

@@ -37,6 +37,9 @@ pub(crate) struct FeedMachine {
     phase: FeedPhase,
     /// A failure since the last progress that the application has not received yet.
     pub(super) temporary_error: Option<Error>,
+    /// The time of the first temporary error since the last progress, or since the last round of
+    /// lock resolution that has succeeded.
+    pub(super) failing_since: Option<Instant>,
     /// The time of the last progress, or of the start of the pass.
     pub(super) advanced_at: Instant,
     pub(super) reports: ReportTimes,
@@ -100,6 +103,7 @@ impl FeedMachine {
             steps: VecDeque::new(),
             phase: FeedPhase::Reading { from: start },
             temporary_error: None,
+            failing_since: None,
             advanced_at: now,
             reports: ReportTimes::default(),
             locks: None,
@@ -183,12 +187,20 @@ impl FeedMachine {
         self.held.abandon_disk();
     }
 
-    /// Passes a temporary error on to the application, and ends the feed after any other.
+    /// Ends the feed after an error that is not temporary. Passes a temporary one on to the
+    /// application, but only if the failures have lasted for the backoff budget.
     pub(super) fn on_error(&mut self, error: Error) {
-        if error.is_temporary() {
+        if !error.is_temporary() {
+            return self.end(error);
+        }
+        let since = *self.failing_since.get_or_insert(self.now);
+        let waited = match &error {
+            Error::Unavailable(failure) => failure.waited,
+            _ => Duration::ZERO,
+        };
+        let budget = Duration::from_millis(budget::READ_MS.into()) * self.backoff_weight.get();
+        if waited.max(self.now.since(since)) >= budget {
             self.temporary_error = Some(error);
-        } else {
-            self.end(error);
         }
     }
 
@@ -259,6 +271,7 @@ impl FeedMachine {
         if self.held.advance(resolved) {
             self.advanced_at = self.now;
             self.temporary_error = None;
+            self.failing_since = None;
             self.slow_scans = 0;
         }
 
@@ -298,7 +311,7 @@ impl FeedMachine {
         match &error {
             // The leaders are not used, because their stores may not have passed the checks.
             Some(error) if !error.is_temporary() => return self.end(error.clone()),
-            Some(error) => self.temporary_error = Some(error.clone()),
+            Some(error) => self.on_error(error.clone()),
             None => {}
         }
 

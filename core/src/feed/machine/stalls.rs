@@ -77,6 +77,8 @@ impl FeedMachine {
             }
         };
 
+        self.failing_since = None;
+
         // A store sends the least resolved timestamp of several regions, so the lock of one piece
         // also explains the others.
         for piece in &round.pieces {

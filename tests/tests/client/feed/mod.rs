@@ -10,6 +10,7 @@ mod missing_locks;
 mod recorded;
 mod reports;
 mod stalls;
+mod unreached;
 
 use std::sync::Arc;
 use std::time::Duration;
