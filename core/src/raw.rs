@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::AddAssign;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +29,7 @@ use crate::dispatch::{
 };
 use crate::plant;
 use crate::routing::CachedRegion;
+use crate::task::counted_until_woken;
 use crate::txn::key_error::KeyFailure;
 use crate::wire::{Command, Response};
 
@@ -215,7 +217,7 @@ impl Raw<'_> {
         ttl_secs: u64,
     ) -> Result<()> {
         check_key(call.config(), key)?;
-        let _queued = self.admit(key.len() + value.len())?;
+        let queued = self.admit(key.len() + value.len())?;
         let request = |_: &CachedRegion| kvrpcpb::RawPutRequest {
             key: key.as_bytes().clone(),
             value: value.as_bytes().clone(),
@@ -225,7 +227,14 @@ impl Raw<'_> {
             ..Default::default()
         };
         let options = self.write_options();
-        let sent = send_to(self.cluster, call, LookupKey::At(key), &options, request).await;
+        let sending = pin!(send_to(
+            self.cluster,
+            call,
+            LookupKey::At(key),
+            &options,
+            request
+        ));
+        let sent = counted_until_woken(queued, sending).await;
         self.put_result(sent.map(|(_, response)| response))
     }
 
@@ -236,7 +245,7 @@ impl Raw<'_> {
 
     pub(crate) async fn delete(&self, call: &mut Call<'_>, key: &Key) -> Result<()> {
         check_key(call.config(), key)?;
-        let _queued = self.admit(key.len())?;
+        let queued = self.admit(key.len())?;
         let request = |_: &CachedRegion| kvrpcpb::RawDeleteRequest {
             key: key.as_bytes().clone(),
             cf: self.cf(),
@@ -244,12 +253,20 @@ impl Raw<'_> {
             ..Default::default()
         };
         let options = self.write_options();
-        let sent = send_to(self.cluster, call, LookupKey::At(key), &options, request).await;
+        let sending = pin!(send_to(
+            self.cluster,
+            call,
+            LookupKey::At(key),
+            &options,
+            request
+        ));
+        let sent = counted_until_woken(queued, sending).await;
         let (_, response) = sent.map_err(|failed| self.write_failed(failed))?;
         refused(&response.error)
     }
 
-    /// Counts the bytes of a write against `requests.max_queued_bytes`.
+    /// Counts the bytes of a write against `requests.max_queued_bytes`. A raw write has no task, so
+    /// it must keep them only [until it is woken](counted_until_woken).
     fn admit(&self, bytes: usize) -> Result<Counted> {
         self.cluster.background.admit_write(bytes)
     }
@@ -329,7 +346,7 @@ impl Raw<'_> {
         check_key(call.config(), key)?;
         let previous_value = previous.clone().map(Value::into_bytes).unwrap_or_default();
         let new_len = new.as_ref().map_or(0, |new| new.len());
-        let _queued = self.admit(key.len() + previous_value.len() + new_len)?;
+        let queued = self.admit(key.len() + previous_value.len() + new_len)?;
 
         // Development builds of TiKV that predate the `delete` field write `value` instead. So a
         // deletion sends the expected value, which leaves the key's value unchanged there.
@@ -345,7 +362,14 @@ impl Raw<'_> {
             ..Default::default()
         };
         let options = self.write_options();
-        let sent = send_to(self.cluster, call, LookupKey::At(key), &options, request).await;
+        let sending = pin!(send_to(
+            self.cluster,
+            call,
+            LookupKey::At(key),
+            &options,
+            request
+        ));
+        let sent = counted_until_woken(queued, sending).await;
         let (_, response) = sent.map_err(|failed| self.write_failed(failed))?;
         refused(&response.error)?;
         Ok(Swap {
@@ -415,8 +439,9 @@ impl Raw<'_> {
             },
             on_response: |_, response: kvrpcpb::RawBatchPutResponse| refused(&response.error),
         };
-        let _queued = self.admit(pairs.iter().map(work.weight).sum())?;
-        let done = self.in_batches(call, &work, pairs.len(), BATCH_BYTES).await;
+        let queued = self.admit(pairs.iter().map(work.weight).sum())?;
+        let sending = pin!(self.in_batches(call, &work, pairs.len(), BATCH_BYTES));
+        let done = counted_until_woken(queued, sending).await;
         done.map_err(|failed| self.write_failed(failed))
     }
 
@@ -443,8 +468,9 @@ impl Raw<'_> {
             },
             on_response: |_, response: kvrpcpb::RawBatchDeleteResponse| refused(&response.error),
         };
-        let _queued = self.admit(keys.iter().map(|key| key.len()).sum())?;
-        let done = self.in_batches(call, &work, keys.len(), limit).await;
+        let queued = self.admit(keys.iter().map(|key| key.len()).sum())?;
+        let sending = pin!(self.in_batches(call, &work, keys.len(), limit));
+        let done = counted_until_woken(queued, sending).await;
         done.map_err(|failed| self.write_failed(failed))
     }
 

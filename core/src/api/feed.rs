@@ -16,13 +16,14 @@ use futures_util::{FutureExt, StreamExt};
 
 use super::feed_barrier::FeedBarrier;
 use super::transaction_client::TransactionClient;
+use crate::backoff::budget;
 use crate::base::{Error, KeyRange, OnDrop, Random, Result, Timestamp, boxed};
 use crate::call::{Call, counted};
 use crate::cluster::Background;
 use crate::dispatch::ClientHandle;
 use crate::driver::{FeedMeasure, Io, Measure};
 use crate::feed::{ChangeBatch, FeedLimits, FeedLookups, FeedMachine, FeedScope, SharedFeed};
-use crate::task::AbortOnDrop;
+use crate::task::{AbortOnDrop, attached};
 
 const DEFAULT_MAX_BYTES: usize = 256 << 20;
 /// The memory for the changes of one commit timestamp, unless the application has set a limit.
@@ -88,7 +89,7 @@ impl TransactionClient {
 ///   not apply to the feed itself.
 ///
 /// If some regions have not been reached after half of the client's timeout, the feed starts
-/// anyway. Errors of those regions are then returned by the feed.
+/// anyway, even if it has reached none. Errors of those regions are then returned by the feed.
 ///
 /// # Dropping the future
 ///
@@ -261,7 +262,17 @@ impl WatchRange {
 
         let feeds = self.client.shared.feeds.clone();
         let lookups = FeedLookups::new(handle, services.clone(), scope.clone(), feeds);
-        let (start, leaders) = boxed(lookups.start(call, self.after)).await?;
+        let lookups = Arc::new(lookups);
+        // The lookups take slots that the client's other feeds need.
+        let starting = attached(call.io(), |io| {
+            let lookups = lookups.clone();
+            let options = handle.call_options.clone();
+            async move {
+                let call = Call::new(&io, &options, budget::UNLIMITED);
+                lookups.start(&call, self.after).await
+            }
+        });
+        let (start, leaders) = starting.await?;
         // The barrier is set last, so that a failed start leaves the barrier of an earlier run as
         // it is.
         let mut barrier = None;
@@ -451,7 +462,7 @@ struct FeedWork {
     shared: Arc<SharedFeed>,
     confirmed: Arc<AtomicU64>,
     background: Arc<Background>,
-    lookups: FeedLookups,
+    lookups: Arc<FeedLookups>,
     barrier: Option<FeedBarrier>,
 }
 

@@ -93,6 +93,13 @@ impl Gauge {
     }
 }
 
+impl Counted {
+    /// The gauge, and the amount that this value adds to it.
+    pub(crate) fn parts(&self) -> (Gauge, usize) {
+        (self.gauge.clone(), self.amount)
+    }
+}
+
 impl Drop for Counted {
     fn drop(&mut self) {
         self.gauge.0.fetch_sub(self.amount, Relaxed);

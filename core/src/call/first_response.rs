@@ -6,9 +6,9 @@ use std::fmt;
 use futures_util::StreamExt;
 
 use super::Call;
-use crate::base::{Error, Mutex, TransportError, Why};
+use crate::base::{Error, Mutex, TransportError, Why, boxed};
 use crate::driver::{ResponseStream, Rpc};
-use crate::task::until;
+use crate::task::{counted_until_woken, until};
 use crate::wire::Response;
 
 /// The responses that follow the first one of the last attempt. It is in the options of the call,
@@ -49,7 +49,12 @@ impl Call<'_> {
         let stream_rest = self.call_options.stream_rest.as_deref();
         // Closes the stream of the previous attempt.
         drop(stream_rest.and_then(StreamRest::take));
-        let received = self.open_and_receive(rpc).await;
+        let in_flight = self.in_flight.take();
+        let receiving = boxed(self.open_and_receive(rpc));
+        let received = match in_flight {
+            Some(in_flight) => counted_until_woken(in_flight, receiving).await,
+            None => receiving.await,
+        };
         self.ended_at = self.now();
         let Some(StartedStream { first, rest }) = received? else {
             return Ok(Response::CoprocessorStream(Default::default()));

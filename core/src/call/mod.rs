@@ -6,6 +6,7 @@
 //! | `back_off` | its backoffs |
 //! | `options` | [`CallOptions`]: a new option of calls goes here |
 //! | `limits` | the limits that end a call, and its waits for shared work |
+//! | `shared_deadline` | the deadline of `transact` |
 //! | `counted` | the count of calls by their result |
 //! | `observe` | interceptors, statistics, metrics and trace events of requests |
 //! | `measure` | metric events that statistics do not include |
@@ -27,6 +28,7 @@ mod observe;
 mod options;
 mod resumed;
 mod row_limit;
+mod shared_deadline;
 mod source;
 mod trace;
 
@@ -37,7 +39,8 @@ use futures_util::future::Either;
 
 use crate::backoff::Backoffer;
 use crate::base::{
-    Error, Instant, LastCause, ProtocolConfig, Result, Timestamp, TransportError, Why, boxed,
+    Counted, Error, Instant, LastCause, ProtocolConfig, Result, Timestamp, TransportError, Why,
+    boxed,
 };
 use crate::driver::io::{stream_reply, timestamp_reply};
 use crate::driver::perform::{NoReroute, Perform, Reroute};
@@ -53,8 +56,9 @@ pub(crate) use self::first_response::StreamRest;
 pub(crate) use self::late::LateRequests;
 pub use self::observe::{InterceptedRequest, Interceptor};
 pub(crate) use self::observe::{Observers, TxnStage};
-pub(crate) use self::options::{CallOptions, SharedDeadline, SharedOptions};
+pub(crate) use self::options::{CallOptions, SharedOptions};
 pub(crate) use self::row_limit::RowLimit;
+pub(crate) use self::shared_deadline::{Abandon, SharedDeadline};
 pub use self::source::RequestSource;
 pub(crate) use self::source::{ReadTarget, is_exempt, label_of_read};
 pub use self::trace::{TraceContext, TraceFlags};
@@ -86,6 +90,8 @@ pub(crate) struct Call<'a> {
     pub(crate) rows_requested: u32,
     /// Keeps the lock requests open that time out.
     late_requests: Option<&'a LateRequests>,
+    /// The share of `stores.max_in_flight` for the next request, which keeps it until its reply.
+    pub(crate) in_flight: Option<Counted>,
     /// Dropped when the call ends.
     guard: Option<Box<dyn Send + Sync>>,
 }
@@ -117,6 +123,7 @@ impl<'a> Call<'a> {
             row_limit: RowLimit::NONE,
             rows_requested: 0,
             late_requests: None,
+            in_flight: None,
             guard: None,
         }
     }
@@ -169,6 +176,7 @@ impl<'a> Call<'a> {
     pub(crate) fn split(&self) -> Self {
         Call {
             backoff: self.backoff.split(),
+            in_flight: None,
             guard: None,
             ..*self
         }
@@ -324,6 +332,7 @@ impl<'a> Call<'a> {
         );
         let sent_flag = takes_locks.then_some(has_sent_locks);
         let sending = io.perform(Action::Send(rpc)).rerouted_by(reroute);
+        let sending = sending.counted(self.in_flight.take());
         Either::Right(sending.noting_sent(sent_flag).watched(backoff))
     }
 

@@ -2,7 +2,6 @@
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,9 +10,10 @@ use tikv_proto::kvrpcpb;
 
 use super::first_response::StreamRest;
 use super::observe::Observers;
+use super::shared_deadline::SharedDeadline;
 use super::source::RequestSource;
 use crate::backoff::Recoveries;
-use crate::base::{Counted, Gauge, Instant, LastCause, Priority, ProtocolConfig, Random, earliest};
+use crate::base::{Counted, Instant, LastCause, Priority, ProtocolConfig, Random, earliest};
 use crate::driver::Io;
 use crate::replica::ReadOptions;
 use crate::telemetry::stats::StatsReport;
@@ -88,36 +88,6 @@ pub(crate) struct SharedOptions {
     backoff_weight: Option<NonZeroU32>,
     /// The address of the interceptors and statistics, which each running call keeps alive.
     observers: Option<usize>,
-}
-
-/// The deadline of a call that runs the application's code. Objects that outlive the call keep a
-/// reference to it, so the deadline is lifted when the call ends.
-#[derive(Debug)]
-pub(crate) struct SharedDeadline {
-    until: Instant,
-    /// The nested calls that have not ended.
-    pub(crate) pending: Gauge,
-    is_lifted: AtomicBool,
-}
-
-impl SharedDeadline {
-    pub(crate) fn new(until: Instant) -> Arc<Self> {
-        Arc::new(SharedDeadline {
-            until,
-            pending: Gauge::default(),
-            is_lifted: AtomicBool::new(false),
-        })
-    }
-
-    pub(crate) fn lift(&self) {
-        self.is_lifted.store(true, Ordering::Relaxed);
-    }
-
-    /// The deadline; `None` once it is lifted.
-    fn get(&self) -> Option<Instant> {
-        let is_lifted = self.is_lifted.load(Ordering::Relaxed);
-        (!is_lifted).then_some(self.until)
-    }
 }
 
 impl CallOptions {

@@ -109,10 +109,10 @@ mod shared;
 mod validation;
 
 pub(crate) use commit_after::CommitAfter;
-pub(crate) use committer::commit;
+pub(crate) use committer::{RunningCommit, start_commit};
 pub(crate) use input::{CommitInput, Purpose, token_of};
 pub(crate) use mode::AllowedModes;
-pub(crate) use mutation::Mutations;
+pub(crate) use mutation::{Mutations, is_sent};
 pub(crate) use shared::{SharedCommit, SharedCommits, StopOutcome};
 
 #[cfg(test)]

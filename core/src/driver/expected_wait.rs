@@ -5,7 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::io::Io;
-use crate::base::OnDrop;
+
+/// The [`expect_wait`](Io::expect_wait) flag of a task, for the call that waits for that task.
+/// `None` without metrics.
+#[derive(Clone)]
+pub(crate) struct WaitMark(Option<Arc<AtomicBool>>);
 
 impl Io<'_> {
     /// Records whether the call waits for another transaction or for the application, so that its
@@ -17,24 +21,22 @@ impl Io<'_> {
         }
     }
 
-    /// Returns a guard to hold while this call waits for a task, and a function to call with the
-    /// task's `Io`. When the guard is dropped, it copies the task's
-    /// [`expect_wait`](Self::expect_wait) flag to this call. Both do nothing without metrics.
-    pub(crate) fn follow_task(
-        &self,
-    ) -> (impl Sized, impl FnOnce(&Io<'_>) + Send + 'static + use<>) {
-        let caller_flag: Option<Arc<AtomicBool>> = self.measures().then(Arc::default);
-        let task_flag = caller_flag.clone();
-        let link = move |task: &Io<'_>| {
-            if let Some((progress, flag)) = task.task_progress().zip(task_flag) {
-                let _ = progress.expects_wait.set(flag);
-            }
-        };
-        let follow = move || {
-            if let Some(flag) = &caller_flag {
-                self.expect_wait(flag.load(Ordering::Relaxed));
-            }
-        };
-        (OnDrop(follow), link)
+    /// Creates the mark for a task that this call starts.
+    pub(crate) fn new_wait_mark(&self) -> WaitMark {
+        WaitMark(self.measures().then(Arc::default))
+    }
+
+    /// Records the flag of this task in `mark` from now on.
+    pub(crate) fn share_wait_mark(&self, mark: WaitMark) {
+        if let Some((progress, flag)) = self.task_progress().zip(mark.0) {
+            let _ = progress.expects_wait.set(flag);
+        }
+    }
+
+    /// Copies the flag of a task to this call, which has stopped waiting for that task.
+    pub(crate) fn follow_wait_mark(&self, mark: &WaitMark) {
+        if let Some(flag) = &mark.0 {
+            self.expect_wait(flag.load(Ordering::Relaxed));
+        }
     }
 }

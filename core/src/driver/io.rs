@@ -149,6 +149,39 @@ impl<'d> Io<'d> {
         io
     }
 
+    /// Begins a part of this call that borrows nothing, so that a task can poll it.
+    pub(crate) fn begin_part(&self) -> Io<'static> {
+        let copy = |flag: &AtomicBool| AtomicBool::new(flag.load(Ordering::Relaxed));
+        let span = self.span();
+        Io {
+            driver: match &self.driver {
+                DriverRef::Borrowed(driver) => DriverRef::Owned(Arc::clone(driver)),
+                DriverRef::Owned(driver) => DriverRef::Owned(driver.clone()),
+                DriverRef::Task(task) => DriverRef::Task(task.clone()),
+            },
+            label: self.label,
+            began: self.began,
+            reported_slow: copy(&self.reported_slow),
+            is_call: AtomicBool::new(false),
+            result: ResultCell::default(),
+            is_internal: copy(&self.is_internal),
+            expects_wait: copy(&self.expects_wait),
+            is_variant: copy(&self.is_variant),
+            is_scan: copy(&self.is_scan),
+            span: span.map(|span| SpanRef::Spawned(Arc::downgrade(&span))),
+            traced: self.traced,
+        }
+    }
+
+    /// Takes over the marks of a [part](Self::begin_part) that has ended, or is dropped.
+    pub(crate) fn end_part(&self, part: &Io<'_>) {
+        let expects_wait = part.expects_wait.load(Ordering::Relaxed);
+        self.expects_wait.store(expects_wait, Ordering::Relaxed);
+        if part.reported_slow.load(Ordering::Relaxed) {
+            self.never_report_slow();
+        }
+    }
+
     /// The span of the call, if it is traced and has not ended.
     pub(crate) fn span(&self) -> Option<Arc<dyn Span>> {
         match self.span.as_ref()? {

@@ -123,7 +123,7 @@
 pub(crate) mod action;
 pub(crate) mod awaited_tasks;
 pub(crate) mod contract;
-mod expected_wait;
+pub(crate) mod expected_wait;
 pub(crate) mod io;
 pub(crate) mod perform;
 mod request_stream;

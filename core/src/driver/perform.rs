@@ -14,7 +14,7 @@ use super::contract::Ticket;
 use super::io::Io;
 use super::responder::ReplySlot;
 use crate::backoff::Backoffer;
-use crate::base::{Instant, TransportError};
+use crate::base::{Counted, Instant, TransportError};
 use crate::plant;
 
 impl<'d> Io<'d> {
@@ -26,6 +26,7 @@ impl<'d> Io<'d> {
             sent: None,
             watched: None,
             reroute: None,
+            in_flight: None,
         }
     }
 
@@ -43,6 +44,7 @@ impl<'d> Io<'d> {
             sent: None,
             watched: None,
             reroute: None,
+            in_flight: None,
         }
     }
 }
@@ -58,6 +60,8 @@ pub(crate) struct Perform<'a, 'd> {
     watched: Option<&'a Backoffer>,
     /// The sender that searches for a better route, until its search ends.
     reroute: Option<&'a dyn Reroute>,
+    /// The request's share of a limit, until the action starts.
+    in_flight: Option<Counted>,
 }
 
 /// The time without a response after which a request is overdue. If the driver sweeps four times
@@ -140,6 +144,12 @@ impl<'a> Perform<'a, '_> {
         self
     }
 
+    /// Keeps `in_flight` until the driver replies, or this future stops waiting for the reply.
+    pub(crate) fn counted(mut self, in_flight: Option<Counted>) -> Self {
+        self.in_flight = in_flight;
+        self
+    }
+
     /// Passes the action to the driver.
     fn start(&mut self, action: Action<'a>, cx: &Context<'_>) {
         let io = self.io;
@@ -151,7 +161,9 @@ impl<'a> Perform<'a, '_> {
             cx.waker().wake_by_ref();
         }
         let is_watched = self.watched.is_some();
-        let (slot, responder) = ReplySlot::new(io.label, io.began(), is_watched, overdue_at, cx);
+        let in_flight = self.in_flight.take();
+        let (slot, responder) =
+            ReplySlot::new(io.label, io.began(), is_watched, overdue_at, in_flight, cx);
         let (region, store) = match action {
             Action::Send(rpc) | Action::Open(rpc) => (rpc.region(), rpc.to.store_id()),
             _ => (None, None),
@@ -220,11 +232,12 @@ impl<'a> Perform<'a, '_> {
 
     /// Cancels the request if it is still queued. Returns whether the request was cancelled.
     pub(crate) fn withdraw(&mut self) -> bool {
-        let Stage::Started { ticket, .. } = self.stage else {
+        let Stage::Started { slot, ticket, .. } = &self.stage else {
             return false;
         };
-        let is_withdrawn = self.io.with_driver(|driver| driver.withdraw(ticket)) == Some(true);
+        let is_withdrawn = self.io.with_driver(|driver| driver.withdraw(*ticket)) == Some(true);
         if is_withdrawn {
+            slot.end_in_flight();
             self.stage = Stage::Ended;
         }
         is_withdrawn
@@ -245,6 +258,7 @@ impl<'a> Perform<'a, '_> {
         match std::mem::replace(&mut self.stage, Stage::Ended) {
             Stage::Started { slot, .. } => {
                 self.note_sent();
+                slot.end_in_flight();
                 Some(slot)
             }
             Stage::New(_) | Stage::Ended => None,
@@ -310,7 +324,7 @@ impl Drop for Perform<'_, '_> {
         }
         // A withdrawn request is no longer in this stage.
         if let Stage::Started { ticket, .. } = self.stage {
-            self.note_sent();
+            self.detach();
             self.io.with_driver(|driver| driver.cancel(ticket));
         }
     }

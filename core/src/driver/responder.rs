@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use super::action::Reply;
-use crate::base::{Instant, Mutex};
+use crate::base::{Counted, Instant, Mutex};
 use crate::telemetry::event::SLOW_CALL;
 
 /// Completes one action, from any thread.
@@ -139,6 +139,8 @@ struct ResponderState {
     waker: Option<Waker>,
     /// The driver's reply, until the task takes it.
     reply: Option<Reply>,
+    /// The request's share of a limit. It ends with the action, since the task may not be polled.
+    in_flight: Option<Counted>,
 }
 
 impl ReplySlot {
@@ -149,6 +151,7 @@ impl ReplySlot {
         began: Instant,
         is_watched: bool,
         overdue_at: Instant,
+        in_flight: Option<Counted>,
         cx: &Context<'_>,
     ) -> (Arc<Self>, Responder) {
         let slot = Arc::new(ReplySlot {
@@ -162,6 +165,7 @@ impl ReplySlot {
             state: Mutex::new(ResponderState {
                 waker: Some(cx.waker().clone()),
                 reply: None,
+                in_flight,
             }),
         });
         (slot.clone(), Responder(Some(slot)))
@@ -187,11 +191,17 @@ impl ReplySlot {
         self.is_connecting.load(Ordering::Acquire)
     }
 
+    /// Ends the request's share of a limit before its reply.
+    pub(super) fn end_in_flight(&self) {
+        self.state.lock().in_flight = None;
+    }
+
     /// Stores the reply, which is `None` for a dropped responder, and wakes the waiting task.
     fn end(&self, reply: Option<Reply>) {
         let waker = {
             let mut state = self.state.lock();
             state.reply = reply;
+            state.in_flight = None;
             state.waker.take()
         };
         if let Some(waker) = waker {

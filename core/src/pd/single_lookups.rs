@@ -40,7 +40,7 @@ impl PdClient {
         let task = detached(call.io(), "get_region", async move |io| {
             pd.look_up_in_lane(&io, region_id, abort_registration).await
         });
-        let waited = call.wait(Why::Response, task).await;
+        let waited = call.wait(Why::Response, task.result(call.io())).await;
         let task_result = waited.map_err(|error| error.or_last(|| self.outage_cause()))?;
         task_result?
     }

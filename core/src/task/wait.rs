@@ -4,60 +4,47 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{AbortHandle, Abortable, Either, select};
+use futures_util::future::{AbortHandle, Either, select};
 
 use super::singleflight::{Dropped, Flight};
-use crate::base::{DeadlineExceeded, Error, Instant, Mutex, Result, Why};
+use crate::base::{DeadlineExceeded, Error, Instant, OnDrop, Result, Why};
 use crate::driver::Io;
+use crate::driver::expected_wait::WaitMark;
 
-/// Runs work as an operation of its own and waits for its result: the work completes even if the
-/// caller is cancelled. When the wait ends, the caller takes over the work's [`Io::expect_wait`]
-/// mark.
-///
-/// # Errors
-///
-/// The work was dropped. The requests that it had sent may have been executed.
-pub(crate) async fn detached<V, F, Fut>(
-    io: &Io<'_>,
-    label: &'static str,
-    work: F,
-) -> Result<V, Dropped>
+/// Starts work as an operation of its own, which completes even if the caller is cancelled.
+pub(crate) fn detached<V, F, Fut>(io: &Io<'_>, label: &'static str, work: F) -> Detached<V>
 where
     V: Clone + Send + 'static,
     F: FnOnce(Io<'static>) -> Fut + Send + 'static,
     Fut: Future<Output = V> + Send + 'static,
 {
     let flight = Arc::<Flight<V>>::default();
-    let (_follower, link) = io.follow_task();
+    let mark = io.new_wait_mark();
+    let mark_of_task = mark.clone();
     flight.spawn(io, label, move |io| {
-        link(&io);
+        io.share_wait_mark(mark_of_task);
         work(io)
     });
-    flight.wait().await
+    Detached { flight, mark }
 }
 
-/// Runs work in a task and waits for its result. The work continues while this future is not
-/// polled, so that its deadlines do not pass unseen, and is cancelled when this future is dropped.
-///
-/// # Errors
-///
-/// The work has failed, or the driver has dropped it.
-pub(crate) async fn attached<V: Send + 'static>(
-    io: &Io<'_>,
-    label: &'static str,
-    work: impl Future<Output = Result<V>> + Send + 'static,
-) -> Result<V> {
-    let (handle, registration) = AbortHandle::new_pair();
-    let _abort = AbortOnDrop(handle);
-    let output = Arc::new(Mutex::new(None));
-    let slot = output.clone();
-    let task = move |_| async move {
-        let ended = Abortable::new(work, registration).await.ok();
-        *slot.lock() = ended;
-    };
-    detached(io, label, task).await?;
-    let ended = output.lock().take();
-    ended.unwrap_or(Err(Error::Closed))
+/// Work that [`detached`] has started.
+pub(crate) struct Detached<V> {
+    flight: Arc<Flight<V>>,
+    mark: WaitMark,
+}
+
+impl<V: Clone> Detached<V> {
+    /// Waits for the result. When the wait ends, the call of `io` takes over the work's
+    /// [`Io::expect_wait`] mark.
+    ///
+    /// # Errors
+    ///
+    /// The work was dropped. The requests that it had sent may have been executed.
+    pub(crate) async fn result(self, io: &Io<'_>) -> Result<V, Dropped> {
+        let _follow = OnDrop(|| io.follow_wait_mark(&self.mark));
+        self.flight.wait().await
+    }
 }
 
 /// Waits for a future until `deadline`, if there is one.

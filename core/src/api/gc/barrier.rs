@@ -7,14 +7,19 @@ use std::time::Duration;
 use futures_util::future::{AbortHandle, Abortable};
 
 use crate::api::runtime::Runtime;
-use crate::base::{Error, OnDrop, Result, Timestamp};
+use crate::base::{Error, Mutex, Result, Timestamp, Why};
+use crate::driver::Io;
 use crate::pd::GcState;
+use crate::task::{QueuePermit, attached, sleep};
 use crate::telemetry::event::Event;
 use crate::txn::gc::Collector;
 use crate::txn::gc::barriers::renewal_interval;
 
 /// The delay after a failed renewal.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The time for which a new barrier waits for its caller. The renewals of its name wait meanwhile,
+/// so this is below their shortest interval.
+const OFFER_TIME: Duration = Duration::from_millis(250);
 
 /// A GC barrier, which protects the versions that a long-lived snapshot needs, such as that of a
 /// backup. From [`Gc::barrier`](super::Gc::barrier). (client-go: `SetGCBarrier`)
@@ -74,21 +79,21 @@ pub struct Barrier {
 
 impl Barrier {
     pub(super) async fn set(
+        io: &Io<'_>,
         gc: Collector,
         name: &str,
         at: Timestamp,
         ttl: Duration,
     ) -> Result<Self> {
-        // Restores the barrier that a failed or dropped request may have replaced.
-        let restore = OnDrop(|| {
-            let gc = gc.clone().without_deadline();
-            let name = name.to_owned();
-            // If this request fails, the next renewal restores the barrier.
-            Runtime::new(gc.handle.driver.clone())
-                .spawn(async move { gc.restore_barrier(&name).await });
-        });
-        let permit = gc.set_barrier(name, at, ttl).await?;
-        std::mem::forget(restore);
+        let permit = loop {
+            let pending = PendingBarrier::set(gc.clone(), name.to_owned(), at, ttl);
+            let offer = attached(io, async move |io| pending.await.map(|it| it.offer(&io))).await?;
+            // The offer has expired if this future was not polled for a while.
+            let pending = offer.lock().take();
+            if let Some(pending) = pending {
+                break pending.keep();
+            }
+        };
 
         let (renewals, registration) = AbortHandle::new_pair();
         let old_guard_name = gc.barriers.register(name, renewals.clone(), at, ttl);
@@ -159,6 +164,63 @@ impl Drop for Barrier {
             // If the removal fails, the barrier expires.
             let _ = gc.end_barrier(&name, &renewals, is_left).await;
         });
+    }
+}
+
+/// A barrier that PD has, and that its caller has not received yet. Until then, the caller relies
+/// on the earlier barrier of its name. Dropping it restores that one.
+struct PendingBarrier {
+    restore: RestoreOnDrop,
+    permit: QueuePermit,
+}
+
+impl PendingBarrier {
+    async fn set(gc: Collector, name: String, at: Timestamp, ttl: Duration) -> Result<Self> {
+        let restore = RestoreOnDrop {
+            gc: gc.clone(),
+            name: Some(name.clone()),
+        };
+        let permit = gc.set_barrier(&name, at, ttl).await?;
+        Ok(PendingBarrier { restore, permit })
+    }
+
+    /// Returns a slot from which the caller can take the barrier for [`OFFER_TIME`].
+    fn offer(self, io: &Io<'_>) -> Arc<Mutex<Option<Self>>> {
+        let offer = Arc::new(Mutex::new(Some(self)));
+        let of_timer = Arc::downgrade(&offer);
+        io.spawn("set_gc_barrier", move |io| async move {
+            // A closed driver ends the sleep early. It renews no barrier, so the offer can stay.
+            let slept = sleep(&io, OFFER_TIME, Why::Application).await;
+            if let Some(offer) = of_timer.upgrade().filter(|_| slept.is_ok()) {
+                let _expired = offer.lock().take();
+            }
+        });
+        offer
+    }
+
+    /// Keeps the barrier. No other request for its name is sent before the permit is dropped.
+    fn keep(mut self) -> QueuePermit {
+        self.restore.name = None;
+        self.permit
+    }
+}
+
+/// Restores the barrier that a failed or dropped call may have replaced.
+struct RestoreOnDrop {
+    gc: Collector,
+    /// `None` once the call has succeeded.
+    name: Option<String>,
+}
+
+impl Drop for RestoreOnDrop {
+    fn drop(&mut self) {
+        let Some(name) = self.name.take() else {
+            return;
+        };
+        let gc = self.gc.clone().without_deadline();
+        // If this request fails, the next renewal restores the barrier.
+        Runtime::new(gc.handle.driver.clone())
+            .spawn(async move { gc.restore_barrier(&name).await });
     }
 }
 

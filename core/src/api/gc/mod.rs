@@ -184,8 +184,8 @@ impl Gc {
     /// PD may keep the barrier until `ttl` is over.
     pub async fn barrier(&self, name: &str, at: Timestamp, ttl: Duration) -> Result<Barrier> {
         let gc = self.collector.for_steps().with_one_deadline();
-        let set = counted!(self.collector.handle, "set_gc_barrier", UNLIMITED, |_| {
-            let result = Barrier::set(gc.clone(), name, at, ttl).await;
+        let set = counted!(self.collector.handle, "set_gc_barrier", UNLIMITED, |call| {
+            let result = Barrier::set(call.io(), gc.clone(), name, at, ttl).await;
             // If PD has refused a barrier below the safe point, the error names that safe point.
             if let Err(Error::Pd { .. }) = result
                 && let Ok(safe_point) = gc.state().await.map(|state| state.txn_safe_point)

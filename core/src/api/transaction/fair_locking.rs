@@ -8,6 +8,9 @@ use futures_util::future::BoxFuture;
 use super::Transaction;
 use super::call::txn_call;
 use crate::base::{Error, Key, Result, boxed};
+use crate::call::CallOptions;
+use crate::driver::Io;
+use crate::task::attached;
 use crate::txn::pessimistic::TxnLocks;
 
 /// A statement of a pessimistic transaction with fair locking, from [`Transaction::fair_locking`].
@@ -101,7 +104,11 @@ impl FairLocking {
     /// Either the current attempt continues, or the next one has begun.
     #[doc(alias = "RetryAggressiveLocking")]
     pub async fn retry(&self) -> Result<()> {
-        self.end_attempt(true).await
+        let locks = self.locks.clone();
+        let retry = async move |io: Arc<Io<'static>>, options: Arc<CallOptions>| {
+            locks.end_attempt(&io, &options, true).await
+        };
+        end_attempt(&self.txn, retry).await
     }
 
     /// Ends the statement. The keys that its last attempt locked stay locked until the transaction
@@ -117,10 +124,17 @@ impl FairLocking {
     ///
     /// The statement is finished or cancelled.
     #[doc(alias = "DoneAggressiveLocking")]
-    pub async fn finish(mut self) -> Result<()> {
-        self.end_attempt(false).await?;
-        self.is_finished = true;
-        Ok(())
+    pub async fn finish(self) -> Result<()> {
+        let txn = self.txn.clone();
+        // The work owns the statement. Otherwise, dropping this future after the work has ended
+        // would cancel the transaction's next statement.
+        let finish = async move |io: Arc<Io<'static>>, options: Arc<CallOptions>| {
+            let mut statement = self;
+            statement.locks.end_attempt(&io, &options, false).await?;
+            statement.is_finished = true;
+            Ok(())
+        };
+        end_attempt(&txn, finish).await
     }
 
     /// Returns whether the current attempt has locked `key` for the statement. It is `false` for a
@@ -129,15 +143,17 @@ impl FairLocking {
     pub fn has_locked(&self, key: impl Into<Key>) -> bool {
         !self.txn.has_ended() && self.locks.is_locked_by_attempt(&key.into())
     }
+}
 
-    fn end_attempt(&self, is_retried: bool) -> BoxFuture<'_, Result<()>> {
-        boxed(txn_call!(self.txn, "fair_locking", |call| {
-            self.txn.check_open()?;
-            self.locks
-                .end_attempt(call.io, &call.options, is_retried)
-                .await
-        }))
-    }
+/// Runs the `work` that ends an attempt, as a call of `txn`. Later lock calls wait for that work.
+fn end_attempt<'a, F: Future<Output = Result<()>> + Send + 'static>(
+    txn: &'a Transaction,
+    work: impl FnOnce(Arc<Io<'static>>, Arc<CallOptions>) -> F + Send + 'a,
+) -> BoxFuture<'a, Result<()>> {
+    boxed(txn_call!(txn, "fair_locking", |call| {
+        txn.check_open()?;
+        attached(call.io, |io| work(io, call.options.clone())).await
+    }))
 }
 
 impl Drop for FairLocking {

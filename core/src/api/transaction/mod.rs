@@ -59,7 +59,7 @@ pub use self::fair_locking::FairLocking;
 use self::first_lock::FirstLock;
 pub use self::options::{AssertionLevel, DiskFullPolicy, Mode, TransactionOptions};
 use self::read_options::ReadState;
-pub(super) use self::reservation::Reservation;
+pub(super) use self::reservation::{LockLimits, Reservation};
 pub use self::savepoints::Savepoint;
 pub(super) use self::writes::WriteIntent;
 use self::written::WrittenState;
@@ -71,6 +71,8 @@ use crate::base::{
 };
 use crate::call::CallOptions;
 use crate::commit::CommitAfter;
+use crate::commit::hooks::MutationFilter;
+use crate::commit::is_sent;
 use crate::dispatch::ClientHandle;
 use crate::driver::Driver;
 use crate::txn::buffer::MemBuffer;
@@ -250,8 +252,15 @@ impl Transaction {
             is_rolled_back: AtomicBool::new(false),
             errors: Arc::default(),
         };
+        let inner = Arc::new(inner);
+        if let Some(deadline) = &client.call_options.transact
+            && inner.mode != Mode::Optimistic
+        {
+            let holder = Arc::downgrade(&inner);
+            deadline.set_lock_holder(holder);
+        }
         Transaction {
-            inner: Arc::new(inner),
+            inner,
             managed: false,
         }
     }
@@ -289,12 +298,30 @@ impl Transaction {
         &self.inner.errors
     }
 
-    /// The keys that the transaction writes or locks, sorted.
+    /// The keys that the transaction writes or locks, sorted. A write that its filter rejects does
+    /// not count.
     pub(super) fn touched_keys(&self) -> Vec<Key> {
+        let filter = self.mutation_filter();
         let buffer = self.lock_buffer();
         let entries = buffer.iter_with_flags(..);
-        let touched = entries.filter(|it| it.value().is_some() || it.flags().is_locked());
+        let touched = entries.filter(|entry| is_sent(entry, filter.as_ref()));
         touched.map(|entry| entry.to_key()).collect()
+    }
+
+    /// The first of the [`touched_keys`](Self::touched_keys), for a transaction that is about to
+    /// commit.
+    pub(super) fn first_touched_key(&self) -> Option<Key> {
+        let filter = self.mutation_filter();
+        let mut buffer = self.lock_buffer();
+        // The commit seals the buffer anyway, and then the key needs no copy.
+        buffer.seal();
+        let mut entries = buffer.iter_with_flags(..);
+        let first = entries.find(|entry| is_sent(entry, filter.as_ref()));
+        first.map(|entry| entry.to_key())
+    }
+
+    fn mutation_filter(&self) -> Option<MutationFilter> {
+        self.inner.options.lock().hooks.mutation_filter.clone()
     }
 
     /// The ranges that a serializable transaction has scanned, and that it changes itself.

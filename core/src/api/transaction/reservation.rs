@@ -11,6 +11,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::Waker;
 use std::time::Duration;
 
 use futures_util::future::{AbortHandle, Abortable};
@@ -28,9 +29,11 @@ use crate::commit::CommitInput;
 use crate::dispatch::ClientHandle;
 use crate::driver::Io;
 use crate::plant;
-use crate::task::{AbortOnDrop, sleep, until};
-use crate::txn::contention::LockPlan;
-use crate::txn::contention::tuning::{FIRST_LOCK_CHECK, LOCK_TTL, LOCKED_VALUES_MAX};
+use crate::task::{AbortOnDrop, POLL_WAIT, PollWatch, sleep, until};
+use crate::txn::contention::tuning::{
+    FIRST_LOCK_CHECK, LOCK_TTL, LOCKED_VALUES_MAX, RENEWAL_INTERVAL,
+};
+use crate::txn::contention::{AwaitedHolders, LockPlan, is_stall};
 use crate::txn::pessimistic::{LockOptions, TxnLocks};
 
 /// The time by which a commit may seem to be ahead of PD, whose clock advances in steps of 50 ms.
@@ -43,10 +46,21 @@ pub(crate) struct Reservation {
     expiry: Option<ReservationExpiry>,
     /// Whether the next lock call waits for other transactions.
     may_wait: bool,
-    /// The time at which a call with a timeout stops waiting for other transactions.
-    end_of_wait: Option<Instant>,
+    limits: LockLimits,
     /// The values of keys at the snapshot, as far as the lock requests have returned them.
     values: LockResults,
+}
+
+/// The limits of a reservation's waits, and of the time for which it blocks others.
+pub(crate) struct LockLimits {
+    /// All locks [expire](Reservation::has_expired) this long after the first is taken.
+    pub(crate) hold: Duration,
+    /// They expire sooner if the call is not polled.
+    pub(crate) polls: Arc<PollWatch>,
+    /// For a call with a timeout, the time from which another transaction's lock is a conflict.
+    pub(crate) end_of_wait: Option<Instant>,
+    /// The lock of any other transaction is an error once it has blocked the key for the hold.
+    pub(crate) holders: AwaitedHolders,
 }
 
 /// The removal of a reservation's locks at the end of their hold.
@@ -66,6 +80,7 @@ impl Reservation {
         now: Timestamp,
         options: &TransactionOptions,
         last_call_options: Option<&CallOptions>,
+        limits: LockLimits,
     ) -> Self {
         let mut options = options.clone();
         options.mode = Mode::Pessimistic;
@@ -93,25 +108,17 @@ impl Reservation {
             holder,
             expiry: None,
             may_wait: true,
-            end_of_wait: None,
+            limits,
             values: LockResults::new(),
         }
     }
 
-    /// Locks the keys of each step. All locks [expire](Self::has_expired) `hold` after the first is
-    /// taken. A lock of another transaction at `end_of_wait` is a conflict.
+    /// Locks the keys of each step.
     ///
     /// # Errors
     ///
     /// As a lock call, or the locks have expired.
-    pub(crate) async fn lock(
-        &mut self,
-        io: &Io<'_>,
-        plan: &LockPlan,
-        hold: Duration,
-        end_of_wait: Option<Instant>,
-    ) -> Result<()> {
-        self.end_of_wait = end_of_wait;
+    pub(crate) async fn lock(&mut self, io: &Io<'_>, plan: &LockPlan) -> Result<()> {
         let Some((first, others)) = plan.steps.split_first() else {
             return Ok(());
         };
@@ -122,12 +129,12 @@ impl Reservation {
         let mut values = {
             // TiKV may grant the lock while this future is not polled. The lock must then expire
             // too, so a task watches for it until the request has returned.
-            let _expiry = self.spawn_expiry(io, hold);
+            let _expiry = self.spawn_expiry(io);
             self.request(io, first, options).await?
         };
         self.expiry = Some(ReservationExpiry {
-            at: io.now() + hold,
-            _task: self.spawn_expiry(io, hold),
+            at: io.now() + self.limits.hold,
+            _task: self.spawn_expiry(io),
         });
         self.may_wait = plan.waits_for_all;
 
@@ -149,28 +156,17 @@ impl Reservation {
         Ok(())
     }
 
-    /// Removes the locks once they have been held for a whole interval of length `hold`, and
-    /// releases the calls that wait for them.
-    fn spawn_expiry(&self, io: &Io<'_>, hold: Duration) -> AbortOnDrop {
+    /// Starts the task that removes the locks at the end of their hold, or if the call stalls.
+    fn spawn_expiry(&self, io: &Io<'_>) -> AbortOnDrop {
         let holder = self.holder.clone();
+        let hold = self.limits.hold;
+        let polls = self.limits.polls.clone();
         let (abort, registration) = AbortHandle::new_pair();
         io.spawn("pessimistic_rollback", move |io| async move {
             let expiry = async {
-                loop {
-                    // Read before the sleep, so that the locks get a whole interval.
-                    let had_locks = holder.key_count() > 0;
-                    let slept = sleep(&io, hold, Why::Application).await;
-                    if slept.is_err() || had_locks {
-                        // A commit that has taken the locks over has ended the holder. That commit
-                        // is slow but not stuck, so the other calls go on waiting for it.
-                        if let Some(key) = holder.primary_lock()
-                            && !holder.has_ended()
-                        {
-                            holder.inner.shared.key_turns.release(&key, io.now());
-                        }
-                        return holder.abandon();
-                    }
-                }
+                // After an error the driver is closed, and the locks are given up at once.
+                _ = wait_for_expiry(&io, &holder, hold, &polls).await;
+                holder.abandon();
             };
             let _ = Abortable::new(expiry, registration).await;
         });
@@ -200,9 +196,10 @@ impl Reservation {
         oracle.age_of(self.holder.for_update_timestamp(), now)
     }
 
-    /// Whether the time for which the locks may block others is over.
+    /// Whether the time for which the locks may block others is over, or a task has removed them.
     pub(crate) fn has_expired(&self, now: Instant) -> bool {
         self.expiry.as_ref().is_some_and(|expiry| now >= expiry.at)
+            || self.holder.inner.is_rolled_back.load(Ordering::Acquire)
     }
 
     /// Begins the transaction for the closure, once the keys are locked.
@@ -287,7 +284,8 @@ impl Reservation {
     }
 
     /// Locks keys. Another transaction's lock is a conflict if the holder may not wait for it, and
-    /// [`Error::Locked`] after as long a wait as an optimistic commit would allow.
+    /// [`Error::Locked`] after as long a wait as an optimistic commit would allow. That error comes
+    /// sooner for a lock whose holder is not [awaited](LockLimits::holders).
     async fn wait_for_locks(
         &self,
         io: &Io<'_>,
@@ -299,7 +297,7 @@ impl Reservation {
         let began = io.now();
         let start_ts = self.holder.inner.start_ts;
         let conflicts_at = if self.may_wait {
-            self.end_of_wait
+            self.limits.end_of_wait
         } else {
             Some(began)
         };
@@ -307,8 +305,12 @@ impl Reservation {
         let end = earliest(conflicts_at, fails_at).unwrap_or(Instant::FAR_FUTURE);
 
         let has_locks = self.expiry.is_some();
+        let hold = self.limits.hold;
         loop {
             options.timeout = end.since(io.now());
+            if self.limits.holders != AwaitedHolders::All {
+                options.timeout = options.timeout.min(hold);
+            }
             if has_locks {
                 // The request waits only as long as the call has waited so far, so that a cycle of
                 // waits is found early.
@@ -333,6 +335,14 @@ impl Reservation {
                     reason: ConflictReason::Optimistic,
                     ..WriteConflict::new(lock.key, start_ts, lock.held_by)
                 })));
+            }
+
+            // In a queue that moves, each lock is newer than the previous holder's commit.
+            let oracle = &self.holder.inner.shared.cluster.oracle;
+            let lock_age = oracle.age_of(lock.for_update_ts.unwrap_or(lock.held_by), io.now());
+            let waited = io.now().since(began);
+            if is_stall(lock_age.min(waited), hold) && !self.limits.holders.contains(lock.held_by) {
+                return Err(Error::Locked(lock).after_waiting(waited));
             }
         }
     }
@@ -363,6 +373,38 @@ impl Drop for Reservation {
     fn drop(&mut self) {
         self.holder.abandon();
     }
+}
+
+/// Waits until `holder` has had locks for `hold`, or has locks while its call is not polled.
+async fn wait_for_expiry(
+    io: &Io<'_>,
+    holder: &Transaction,
+    hold: Duration,
+    polls: &PollWatch,
+) -> Result<()> {
+    while holder.key_count() == 0 {
+        sleep(io, RENEWAL_INTERVAL, Why::Application).await?;
+    }
+    let end = io.now() + hold;
+    while io.now() < end {
+        sleep(io, POLL_WAIT.min(end.since(io.now())), Why::Application).await?;
+        // A commit that has taken the locks over has ended the holder. That commit is slow but not
+        // stuck, so the other calls go on waiting for it.
+        if holder.has_ended() {
+            return Ok(());
+        }
+        let mut woken = Vec::new();
+        let is_stalled = polls.check(io.now(), &mut woken);
+        woken.into_iter().for_each(Waker::wake);
+        if is_stalled {
+            return Ok(());
+        }
+    }
+    // The calls that wait for these locks may get stuck in the same way.
+    if let Some(key) = holder.primary_lock() {
+        holder.inner.shared.key_turns.release(&key, io.now());
+    }
+    Ok(())
 }
 
 fn expired() -> Error {

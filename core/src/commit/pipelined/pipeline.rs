@@ -29,7 +29,7 @@ use crate::driver::Io;
 use crate::driver::awaited_tasks::AwaitedTasks;
 use crate::plant;
 use crate::routing::CachedRegion;
-use crate::task::{KeyQueues, QueuePermit, until};
+use crate::task::{KeyQueues, QueuePermit, attached, until};
 use crate::telemetry::metrics::Measure;
 use crate::txn::buffer::MemBuffer;
 use crate::txn::key_error::check_key_error;
@@ -182,7 +182,11 @@ impl Pipeline {
         let deadline = call_options.deadline(io.began());
         self.flushes.await_until(deadline);
         let began = io.now();
-        let ended = until(io, deadline, Why::Flush, permit.wait()).await;
+        // Later flushes and the rollback wait until the permit is dropped.
+        let wait = attached(io, async move |io| {
+            until(&io, deadline, Why::Flush, permit.wait()).await
+        });
+        let ended = wait.await;
         let waited = io.now() - began;
         self.progress.lock().waited += waited;
         ended.map_err(|error| self.cluster.explain(error, &self.flushes, io.now()))
@@ -675,6 +679,8 @@ impl RunningFlush {
             pipeline.removals.tasks.add(&io);
             this.result = {
                 let flush = pin!(pipeline.flush(&io, &call_options, this.generation, &writes));
+                // The first flush takes locks before the heartbeats begin.
+                let flush = call_options.with_expiry(&io, flush);
                 let abandoned = pipeline.abandoned.wait();
                 let limited = unattended::limit_after(&io, &pipeline.cluster, abandoned, flush);
                 limited.await.and_then(|flush_result| flush_result)

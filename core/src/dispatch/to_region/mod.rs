@@ -446,6 +446,7 @@ impl<'a> Attempts<'a> {
         let deadline = call.request_deadline(now, timeout)?;
         let in_flight = count_in_flight(call, target, command)?;
         self.start_attempt(call, target, now)?;
+        call.in_flight = in_flight;
 
         let result = {
             let time = self.execution_time(call, now, deadline);
@@ -480,7 +481,8 @@ impl<'a> Attempts<'a> {
             received
         };
 
-        drop(in_flight);
+        // A request that an interceptor has refused has not taken its share.
+        call.in_flight = None;
         self.end_attempt(call);
         Ok(result)
     }

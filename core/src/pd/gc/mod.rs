@@ -176,7 +176,8 @@ impl PdClient {
                 .advance(&mut call, target)
                 .await
         });
-        let waited = call.wait(Why::Response, async { advancing.await? }).await;
+        let advancing = async { advancing.result(call.io()).await? };
+        let waited = call.wait(Why::Response, advancing).await;
         let task_result = waited.map_err(|error| error.or_last(|| self.outage_cause()))?;
         let advanced = task_result?;
 

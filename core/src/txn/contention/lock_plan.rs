@@ -7,8 +7,10 @@
 //! That could go on for ever among several busy keys. So after a failure, the call waits for each
 //! key, in ascending order, which causes no deadlock with other such calls.
 
-use super::tuning::SINGLE_LOCKS_MAX;
-use crate::base::{Key, KeyRange};
+use std::time::Duration;
+
+use super::tuning::{SINGLE_LOCKS_MAX, STALL_DIVISOR};
+use crate::base::{Key, KeyRange, Timestamp};
 
 /// The end of a [`key_of_range`]. Clients take turns with each other only if they agree on it.
 const RANGE_SUFFIX: &[u8] = b"\0tikv-range-lock";
@@ -48,6 +50,30 @@ impl LockPlan {
     pub(crate) fn first_key(&self) -> Option<&Key> {
         self.steps.first()?.first()
     }
+}
+
+/// The transactions for whose locks an attempt may wait longer than its hold, and fail in the end.
+///
+/// An attempt locks the keys of the previous one. If the closure chooses its keys by what it reads,
+/// it may need others by now. So a long wait is justified only if the closure has run since the
+/// lock was first met.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AwaitedHolders {
+    /// The keys of the call do not depend on its reads.
+    All,
+    Only(Option<Timestamp>),
+}
+
+impl AwaitedHolders {
+    pub(crate) fn contains(self, holder: Timestamp) -> bool {
+        self == AwaitedHolders::All || self == AwaitedHolders::Only(Some(holder))
+    }
+}
+
+/// Whether a lock holder is stuck that has committed nothing for `idle`, while a call with this
+/// `hold` has waited.
+pub(crate) fn is_stall(idle: Duration, hold: Duration) -> bool {
+    idle >= hold / STALL_DIVISOR * (STALL_DIVISOR - 1)
 }
 
 /// The key by whose lock the serializable calls that scan and write `range` take turns.

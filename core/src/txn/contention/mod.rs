@@ -28,7 +28,10 @@
 //! | `queue` | the queues of keys: which calls have the turn, and which get it next |
 //! | `waiting` | the decisions of a call that is in a queue |
 //! | `turns` | the lanes of a client, and the wait for a turn |
-//! | `lock_plan` | the order in which an attempt locks several keys |
+//! | `lock_plan` | the order in which an attempt locks its keys, and the holders that it waits for |
+//!
+//! A call that is not polled loses its turn and its locks long before the end of its hold: see
+//! [`PollWatch`](crate::task::PollWatch). It waits again if it is polled later.
 //!
 //! Only `turns` waits or reads the clock. `api::transact::attempts` carries out the machine's
 //! steps, and `api::transaction::reservation` holds the locks.
@@ -46,7 +49,7 @@ mod turns;
 mod waiting;
 
 pub(crate) use keys::BusyClaim;
-pub(crate) use lock_plan::{LockPlan, key_of_range};
+pub(crate) use lock_plan::{AwaitedHolders, LockPlan, is_stall, key_of_range};
 pub(crate) use machine::{
     AttemptEvent, AttemptLoss, AttemptMachine, AttemptStart, AttemptStep, AttemptWrites,
     CommitLocks, GrantedLocks, LostAttempt, PreparedAttempt, Retry, TurnAction, TurnClaim,

@@ -35,7 +35,7 @@ pub(crate) const HOLD_MIN: Duration = Duration::from_millis(500);
 /// lock.
 pub(super) const HOLD_MAX: Duration = Duration::from_secs(60);
 /// The interval at which a call renews its turn while it waits for a lock: half of `HOLD_MIN`.
-pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
+pub(crate) const RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
 /// The share of its wait so far after which a call checks the hold of the current turn again. With
 /// a constant interval, the timers of a long queue would be quadratic.
 pub(super) const CHECK_DIVISOR: u32 = 8;

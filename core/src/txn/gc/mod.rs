@@ -34,6 +34,7 @@ use crate::dispatch::{
 };
 use crate::pd::{Advanced, GcAdvance, GcState};
 use crate::plant;
+use crate::task::attached;
 use crate::telemetry::event::Event;
 
 /// The time after which every client knows of a new safe point (client-go:
@@ -250,11 +251,15 @@ impl Collector {
     /// Advances the transaction safe point toward `target`, as far as barriers allow.
     pub(crate) async fn advance(&self, target: Timestamp) -> Result<Advanced> {
         let io = self.handle.begin_step("advance_txn_safe_point")?;
-        let mut call = Call::new(&io, &self.handle.call_options, budget::TSO_MS);
-        // Closing the client waits for this.
-        let running = Arc::new(self.handle.cluster.background.enter());
-        let pd = &self.handle.cluster.pd;
-        pd.advance_txn_safe_point(&mut call, target, running).await
+        let handle = self.handle.clone();
+        let advancing = attached(&io, async move |io| {
+            let mut call = Call::new(&io, &handle.call_options, budget::TSO_MS);
+            // Closing the client waits for this.
+            let running = Arc::new(handle.cluster.background.enter());
+            let pd = &handle.cluster.pd;
+            pd.advance_txn_safe_point(&mut call, target, running).await
+        });
+        advancing.await
     }
 
     /// Lets TiKV remove the versions that are not visible at `safe_point` or later.

@@ -268,7 +268,9 @@ impl Heartbeats {
                 is_needed
             };
             let beats = keep_alive(&call, &cluster, lock, due, abort_unless_needed, on_extended);
-            if Abortable::new(beats, registration).await.is_ok() {
+            let beats = pin!(beats);
+            let work = call_options.with_expiry(&io, beats);
+            if Abortable::new(work, registration).await.is_ok() {
                 task_state.is_lost.store(true, Ordering::Relaxed);
             }
         });

@@ -90,6 +90,7 @@ impl LockCall {
 
     /// Notes that the task has begun all removals that it needs.
     pub(super) fn on_task_ended(&self) {
+        self.locks.remove_call(self);
         let previous = std::mem::replace(&mut *self.task.lock(), LockTask::Ended);
         if let LockTask::Abandoned(pending) = previous {
             pending.end();

@@ -1,6 +1,9 @@
 //! The wait of a call for the transaction's earlier work: its permit, and the removal of locks on
 //! its keys.
 //!
+//! A call waits in a task, as [`attached`](crate::task::attached) work, so that it leaves the queue
+//! even if its future is not polled.
+//!
 //! A dropped lock call keeps its permit. If its store does not respond, a later call in the queue
 //! stops it. The stopped call fails like one that has timed out: its keys are rolled back at once,
 //! and again after a late response.
@@ -116,10 +119,14 @@ impl TxnLocks {
     }
 
     pub(super) fn add_call(&self, call: &Arc<impl RunningCall + 'static>) {
-        let mut calls = self.calls.lock();
-        calls.retain(|other| other.strong_count() > 0);
         let weak = Arc::downgrade(call);
-        calls.push(weak);
+        self.calls.lock().push(weak);
+    }
+
+    /// Removes a call whose task has ended. Its caller can keep the call for much longer.
+    pub(super) fn remove_call(&self, call: &impl RunningCall) {
+        let mut calls = self.calls.lock();
+        calls.retain(|other| !std::ptr::addr_eq(other.as_ptr(), call));
     }
 
     pub(super) fn running_calls(&self) -> Vec<Arc<dyn RunningCall>> {

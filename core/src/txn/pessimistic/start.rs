@@ -11,11 +11,11 @@ use super::locks::TxnLocks;
 use super::plan::{LockOptions, LockedKey, Plan};
 use super::wait::LockWait;
 use crate::backoff::budget;
-use crate::base::{Error, Feature, Instant, Key, Mutex, OnDrop, Result, boxed, sorted_keys};
+use crate::base::{Error, Feature, Instant, Key, Mutex, Result, boxed, sorted_keys};
 use crate::call::{Call, CallOptions, LateRequests};
 use crate::dispatch::SentItems;
 use crate::driver::Io;
-use crate::task::detached;
+use crate::task::{Detached, attached, detached};
 use crate::telemetry::metrics::TxnMeasure;
 
 /// The plan of a call that holds its permit.
@@ -24,6 +24,92 @@ struct FinalPlan {
     /// Whether the call has taken over its only new lock from the statement's previous attempt, and
     /// so needs no request.
     is_derived: bool,
+}
+
+/// A call that may need requests, before its wait for the transaction's earlier calls.
+struct QueuedLockCall {
+    locks: Arc<TxnLocks>,
+    call_options: Arc<CallOptions>,
+    /// Sorted and distinct, with the keys that are locked already.
+    keys: Vec<Key>,
+    options: LockOptions,
+    is_in_statement: bool,
+    began: Instant,
+}
+
+/// A call that has had its permit.
+struct StartedLockCall {
+    planned: FinalPlan,
+    /// The call's options, as its statement has adapted them.
+    options: LockOptions,
+    /// `None` if the call needs no request.
+    task: Result<Option<LockCallTask>>,
+}
+
+/// The task of a call, which holds the permit.
+struct LockCallTask {
+    caller: LockCaller,
+    task: Detached<Result<()>>,
+}
+
+/// The caller's reference to a call. Dropping it abandons the call.
+struct LockCaller(Arc<LockCall>);
+
+impl QueuedLockCall {
+    /// Waits for the permit, and passes it to the call's task.
+    async fn start(self, io: &Io<'_>) -> Result<StartedLockCall> {
+        let locks = &self.locks;
+        let call_options = &self.call_options;
+        let permit = locks.enter_for_keys(io, call_options, &self.keys).await?;
+
+        // Earlier calls may have locked some of the keys meanwhile.
+        let joins_statement = self.is_in_statement && !permit.is_shared();
+        let mut options = self.options;
+        let planned =
+            locks.plan_with_permit(io, call_options, &self.keys, &mut options, joins_statement)?;
+        let task = if planned.plan.to_lock.is_empty() || planned.is_derived {
+            Ok(None)
+        } else {
+            let call = Call::new(io, call_options, budget::TSO_MS);
+            let plan = &planned.plan;
+            let spawned = locks.spawn(call, call_options, plan, options, self.began, permit);
+            spawned.await.map(Some)
+        };
+        Ok(StartedLockCall {
+            planned,
+            options,
+            task,
+        })
+    }
+}
+
+impl LockCallTask {
+    /// Waits for the task, and returns the result for each key that it has requested.
+    async fn results(self, io: &Io<'_>) -> Result<BTreeMap<Key, LockedKey>> {
+        // The wait itself fails only if the driver has dropped the task.
+        let locked = self.task.result(io).await?;
+        locked?;
+
+        let LockCaller(lock_call) = &self.caller;
+        let wanted = &lock_call.wanted;
+        let results = lock_call.progress.lock().take_results(wanted);
+        let conflicts = results.values().filter(|key| key.conflict_ts.is_some());
+        note_fair_locks(
+            io,
+            &wanted.options,
+            "locked_with_conflict",
+            conflicts.count(),
+        );
+        let unforced_count = wanted.keys.len() - usize::from(wanted.is_forced);
+        note_fair_locks(io, &wanted.options, "non_force_lock", unforced_count);
+        Ok(results)
+    }
+}
+
+impl Drop for LockCaller {
+    fn drop(&mut self) {
+        self.0.abandon();
+    }
 }
 
 impl TxnLocks {
@@ -47,38 +133,37 @@ impl TxnLocks {
         }
 
         let began = io.now();
-        let call = Call::new(io, call_options, budget::TSO_MS);
         if options.shared {
             // Checked first, so that a refusal leaves the transaction unchanged.
-            let step = call.step(budget::UNLIMITED);
-            boxed(self.cluster().stores.require(&step, Feature::SharedLocks)).await?;
+            let call = Call::new(io, call_options, budget::UNLIMITED);
+            boxed(self.cluster().stores.require(&call, Feature::SharedLocks)).await?;
         }
 
-        let all_keys = sorted_keys(
-            plan.already_locked
-                .into_keys()
-                .chain(plan.to_lock)
-                .collect(),
-        );
-        let permit = self.enter_for_keys(io, call_options, &all_keys).await?;
+        let all_keys = plan.already_locked.into_keys().chain(plan.to_lock);
+        let queued = QueuedLockCall {
+            locks: self.clone(),
+            call_options: call_options.clone(),
+            keys: sorted_keys(all_keys.collect()),
+            options,
+            is_in_statement,
+            began,
+        };
+        // Later calls of the transaction wait for this one until its task has ended.
+        let started = attached(io, async move |io| queued.start(&io).await);
+        let StartedLockCall {
+            planned,
+            options,
+            task,
+        } = started.await?;
 
-        // Earlier calls may have locked some of the keys meanwhile.
-        let joins_statement = is_in_statement && !permit.is_shared();
-        let planned =
-            self.plan_with_permit(io, call_options, keys, &mut options, joins_statement)?;
-        if planned.plan.to_lock.is_empty() {
-            return Ok(planned.plan.already_locked);
-        }
-
-        let locked = if planned.is_derived {
-            io.note(TxnMeasure::FairLocks {
-                kind: "derived",
-                keys: planned.plan.to_lock.len(),
-            });
-            Ok(BTreeMap::new())
-        } else {
-            self.run(call, call_options, &planned.plan, options, began, permit)
-                .await
+        let locked = match task {
+            Ok(Some(task)) => task.results(io).await,
+            Ok(None) if planned.is_derived => {
+                note_fair_locks(io, &options, "derived", planned.plan.to_lock.len());
+                Ok(BTreeMap::new())
+            }
+            Ok(None) => return Ok(planned.plan.already_locked),
+            Err(error) => Err(error),
         };
         record_stats(io, call_options, &planned, &options, began, &locked);
 
@@ -125,8 +210,8 @@ impl TxnLocks {
         Some(Box::new(Mutex::new(met)))
     }
 
-    /// Admits the call, runs it in a task of its own, and waits for the result.
-    async fn run(
+    /// Admits the call, and starts its task.
+    async fn spawn(
         self: &Arc<Self>,
         mut call: Call<'_>,
         call_options: &Arc<CallOptions>,
@@ -134,7 +219,7 @@ impl TxnLocks {
         options: LockOptions,
         began: Instant,
         permit: CallPermit,
-    ) -> Result<BTreeMap<Key, LockedKey>> {
+    ) -> Result<LockCallTask> {
         let io = call.io();
         let config = call.config();
         let cluster = self.cluster();
@@ -161,7 +246,6 @@ impl TxnLocks {
         note_fair_locks(io, &options, "new", key_count);
 
         let task_call = lock_call.clone();
-        let _abandon = OnDrop(|| lock_call.abandon());
         let task = detached(io, "lock_keys", move |io| async move {
             let _running = running;
             let _queued = queued;
@@ -169,16 +253,10 @@ impl TxnLocks {
             task_call.on_task_ended();
             result
         });
-        // The wait itself fails only if the driver has dropped the task.
-        let locked = task.await?;
-        locked?;
-
-        let results = lock_call.progress.lock().take_results(&lock_call.wanted);
-        let conflicts = results.values().filter(|key| key.conflict_ts.is_some());
-        note_fair_locks(io, &options, "locked_with_conflict", conflicts.count());
-        let forced_count = usize::from(lock_call.wanted.is_forced);
-        note_fair_locks(io, &options, "non_force_lock", key_count - forced_count);
-        Ok(results)
+        Ok(LockCallTask {
+            caller: LockCaller(lock_call),
+            task,
+        })
     }
 
     /// Creates the state that the caller shares with the task. `had_locks` is whether the

@@ -257,7 +257,7 @@ impl Sender {
     ) -> BoxFuture<'static, Result<T>> {
         let driver = self.handle.driver.clone();
         let label = self.label;
-        boxed(async move { attached(&Io::unmeasured(&driver, label), label, step).await })
+        boxed(async move { attached(&Io::unmeasured(&driver, label), |_| step).await })
     }
 
     /// Sends the request to each region of its ranges.

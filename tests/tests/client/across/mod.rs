@@ -1,5 +1,6 @@
 //! Properties that involve all layers.
 
+mod not_polled;
 mod outages;
 mod overload;
 mod round_trips;

@@ -3,9 +3,9 @@
 use std::pin::pin;
 
 use super::{TxnAttempts, unexpected};
-use crate::api::transaction::{Reservation, Transaction};
+use crate::api::transaction::{LockLimits, Reservation, Transaction};
 use crate::base::{BackoffKind, Result, Timestamp, Why, boxed};
-use crate::task::until;
+use crate::task::{until, watched};
 use crate::txn::contention::{
     AttemptEvent, AttemptLoss, AttemptStart, AttemptStep, GrantedLocks, Lane, Position, Retry,
     TurnAction,
@@ -27,6 +27,11 @@ impl TxnAttempts<'_> {
         &mut self,
         retry: Retry,
     ) -> Result<Transaction> {
+        let polls = self.turns.watch().clone();
+        watched(Some(&polls), pin!(self.prepare_next(retry))).await
+    }
+
+    async fn prepare_next(&mut self, retry: Retry) -> Result<Transaction> {
         let mut event = self.back_off(retry).await?;
         let start = loop {
             event = match self.on(event, self.io.now())? {
@@ -131,8 +136,12 @@ impl TxnAttempts<'_> {
         let io = self.io;
         let start_ts = self.take_arrival().unwrap_or(current_ts);
         let plan = self.machine.keys().lock_plan();
-        let hold = self.machine.retries().hold(Lane::Exclusive);
-        let end_of_wait = self.schedule().end_of_lock_wait();
+        let limits = LockLimits {
+            hold: self.machine.retries().hold(Lane::Exclusive),
+            end_of_wait: self.schedule().end_of_lock_wait(),
+            holders: self.machine.awaited_holders(),
+            polls: self.turns.watch().clone(),
+        };
         let reservation = self.reservation.insert(Box::new(Reservation::new(
             &self.client.handle,
             self.client.shared.clone(),
@@ -140,11 +149,12 @@ impl TxnAttempts<'_> {
             current_ts,
             self.options,
             self.call_options.as_deref(),
+            limits,
         )));
 
         let requested_at = io.now();
         let position = {
-            let locked = pin!(reservation.lock(io, &plan, hold, end_of_wait));
+            let locked = pin!(reservation.lock(io, &plan));
             self.turns.keep_until(locked, &plan, &self.machine).await?
         };
 

@@ -1,10 +1,12 @@
 //! The positions of one call in the queues of its client.
 
 use std::slice;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::{Error, Instant, Result};
 use crate::driver::Io;
+use crate::task::PollWatch;
 use crate::txn::contention::{
     AttemptMachine, Claim, HeldPosition, KeyTurn, KeyTurns, Lane, LockPlan, Position, Rejoin,
     Retries, TurnKeys,
@@ -18,6 +20,8 @@ pub(super) struct CallTurns<'a> {
     attempt_turn: Option<KeyTurn<'a>>,
     /// Its position in the lane of lock requests.
     lock_turn: Option<KeyTurn<'a>>,
+    /// Created when the call first needs it.
+    polls: Option<Arc<PollWatch>>,
 }
 
 impl<'a> CallTurns<'a> {
@@ -27,7 +31,18 @@ impl<'a> CallTurns<'a> {
             io,
             attempt_turn: None,
             lock_turn: None,
+            polls: None,
         }
+    }
+
+    /// The watch by which the call loses its turns and its locks if it is not polled.
+    pub(super) fn watch(&mut self) -> &Arc<PollWatch> {
+        self.polls.get_or_insert_default()
+    }
+
+    /// The [watch](Self::watch), if the call has needed it.
+    pub(super) fn polls(&self) -> Option<&PollWatch> {
+        self.polls.as_deref()
     }
 
     /// Takes a new position in a lane. Returns whether the call has the turn.
@@ -35,7 +50,7 @@ impl<'a> CallTurns<'a> {
         // The call leaves its old position first, so that it does not queue behind itself.
         *self.turn_in(lane) = None;
         let now = self.io.now();
-        let claim = new_claim(lane, keys, retries, now);
+        let claim = self.new_claim(lane, keys, retries, now);
         let (turn, has_turn) = self.key_turns.enter(self.io, lane, claim, now);
         *self.turn_in(lane) = Some(turn.with_timeout(retries.schedule().timeout()));
         has_turn
@@ -109,6 +124,10 @@ impl<'a> CallTurns<'a> {
         KeyTurn::keep_until(self.io, &turns, first, locked).await?;
         // The wait may have been long, so the hold of the turn starts again with the locks.
         self.take_exclusive_turn(machine);
+        // A turn that the call has lost by its own stall says nothing about the previous holder.
+        if self.watch().take_stall() {
+            return Ok(Position::InTurn);
+        }
         let lock_turn = self.lock_turn.as_ref();
         Ok(lock_turn.map_or(Position::InTurn, KeyTurn::position))
     }
@@ -176,7 +195,7 @@ impl<'a> CallTurns<'a> {
         };
         if !is_renewed {
             let keys = machine.keys().of_turn(Lane::Exclusive);
-            let claim = new_claim(Lane::Exclusive, keys, machine.retries(), self.io.now());
+            let claim = self.new_claim(Lane::Exclusive, keys, machine.retries(), self.io.now());
             self.attempt_turn = Some(self.key_turns.take_at_once(self.io, claim));
         }
     }
@@ -187,12 +206,13 @@ impl<'a> CallTurns<'a> {
             Lane::LockRequest(_) => &mut self.lock_turn,
         }
     }
-}
 
-fn new_claim(lane: Lane, keys: TurnKeys, retries: &Retries, now: Instant) -> Claim {
-    Claim {
-        keys,
-        rank: retries.schedule().rank(now),
-        hold: retries.hold(lane),
+    fn new_claim(&mut self, lane: Lane, keys: TurnKeys, retries: &Retries, now: Instant) -> Claim {
+        Claim {
+            keys,
+            rank: retries.schedule().rank(now),
+            hold: retries.hold(lane),
+            polls: self.watch().clone(),
+        }
     }
 }

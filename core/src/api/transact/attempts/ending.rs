@@ -7,7 +7,7 @@ use crate::api::transaction::{Contention, Mode, Transaction};
 use crate::base::{Committed, Error, Instant, Key, Result, Why, boxed};
 use crate::commit::Purpose;
 use crate::plant;
-use crate::task::sleep;
+use crate::task::{sleep, watched};
 use crate::txn::contention::{
     AttemptEvent, AttemptLoss, AttemptStep, AttemptWrites, BusyClaim, CommitLocks, Lane,
     LossReason, LostAttempt, PreparedAttempt, TurnClaim, TurnKeys, key_of_range,
@@ -47,7 +47,7 @@ impl TxnAttempts<'_> {
         &mut self,
         txn: &Transaction,
     ) -> Result<AttemptEnd> {
-        let event = match boxed(roll_back(txn, self.io.now())).await? {
+        let event = match watched(self.polls(), boxed(roll_back(txn, self.io.now()))).await? {
             Some(cause) => AttemptEvent::Lost(self.lose(txn, AttemptLoss::of_error(cause))),
             None => AttemptEvent::NothingWritten,
         };
@@ -61,7 +61,8 @@ impl TxnAttempts<'_> {
             event = match self.on(event, self.io.now())? {
                 AttemptStep::TryTurn(claim) => self.try_turn(txn, claim),
                 AttemptStep::Commit(locks) => {
-                    match txn.end(Purpose::Commit, None, self.contention(locks)).await {
+                    let commit = txn.end(Purpose::Commit, None, self.contention(locks));
+                    match watched(self.polls(), commit).await {
                         Ok(ended) => {
                             committed = ended;
                             self.after_commit(committed)
@@ -102,17 +103,10 @@ impl TxnAttempts<'_> {
         let mut busy = None;
         let mut range_key = None;
         let has_turn = match claim {
-            TurnClaim::OnlyKey(lane) => {
-                let mut buffer = txn.buffer();
-                // The commit seals the buffer anyway, and then the key needs no copy.
-                buffer.seal();
-                let key = buffer.iter_with_flags(..).next().map(|it| it.to_key());
-                drop(buffer);
-                match key {
-                    Some(key) => self.enter(lane, [key].into()),
-                    None => true,
-                }
-            }
+            TurnClaim::OnlyKey(lane) => match txn.first_touched_key() {
+                Some(key) => self.enter(lane, [key].into()),
+                None => true,
+            },
             // No key has a queue, so the attempt's keys need not be copied.
             TurnClaim::BusyKeys if self.client.shared.key_turns.is_idle() => true,
             TurnClaim::BusyKeys => {

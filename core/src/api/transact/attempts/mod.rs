@@ -23,10 +23,10 @@ use self::call_turns::CallTurns;
 use self::conflicts::Conflicts;
 use crate::api::transaction::{Reservation, Transaction, TransactionOptions};
 use crate::api::transaction_client::TransactionClient;
-use crate::base::{Committed, Error, Instant, KeyRange, Result, Timestamp, Why};
+use crate::base::{Committed, DeadlineExceeded, Error, Instant, KeyRange, Result, Timestamp, Why};
 use crate::call::CallOptions;
 use crate::driver::Io;
-use crate::task::until;
+use crate::task::{PollWatch, until};
 use crate::txn::contention::tuning::TURN_KEYS_MAX;
 use crate::txn::contention::{
     AttemptEvent, AttemptMachine, AttemptStep, CallKind, Retry, Schedule,
@@ -112,10 +112,21 @@ impl<'a> TxnAttempts<'a> {
         }
     }
 
+    /// The watch of the call, from the time at which it first joins a queue.
+    pub(super) fn polls(&self) -> Option<&PollWatch> {
+        self.turns.polls()
+    }
+
     /// Completes the error that ends the call. A timeout without a cause gets the first of these
     /// that exists: the cause of the last call that has failed in the same queue, the error of an
     /// unreachable store that has one of the call's keys, or the call's last conflict.
     pub(super) fn explain(&self, mut error: Error) -> Error {
+        // A task can end the transaction between the end of the closure and the commit.
+        let deadline = self.client.handle.call_options.transact.as_ref();
+        if error == Error::TransactionEnded && deadline.is_some_and(|it| it.has_expired()) {
+            let exceeded = DeadlineExceeded::new(Why::Application, 0, None);
+            error = Error::DeadlineExceeded(Box::new(exceeded));
+        }
         match &mut error {
             Error::DeadlineExceeded(exceeded) => {
                 let shared = self.turns.share_cause(exceeded.last.take());

@@ -37,12 +37,13 @@ pub(crate) use self::states::{
     LostAttempt, PreparedAttempt, Retry, TurnAction, TurnClaim,
 };
 use super::keys::ContendedKeys;
+use super::lock_plan::{AwaitedHolders, is_stall};
 use super::queue::{Position, TurnKeys};
 use super::retry::{Approach, KeyScope, LossReason, Retries};
 use super::schedule::Schedule;
-use super::tuning::{ARRIVAL_AGE_DIVISOR, ARRIVAL_AGE_MAX, EARLY_RUNS_MAX, STALL_DIVISOR};
+use super::tuning::{ARRIVAL_AGE_DIVISOR, ARRIVAL_AGE_MAX, EARLY_RUNS_MAX};
 use super::turns::{CallKind, Lane};
-use crate::base::{Error, Instant};
+use crate::base::{Error, Instant, Timestamp};
 
 /// The attempts of one call.
 #[derive(Debug)]
@@ -58,6 +59,8 @@ pub(crate) struct AttemptMachine {
     uses_start_ts: bool,
     /// Whether the call has made an attempt without its locks because their holder seemed stuck.
     has_met_stall: bool,
+    /// The last transaction whose lock the closure has met, or has run again for.
+    known_holder: Option<Timestamp>,
     /// Whether the call has waited in a queue, in this client or in TiKV.
     has_queued: bool,
     /// The number of times that the call has left the queue of a range to run without the turn.
@@ -81,6 +84,7 @@ impl AttemptMachine {
             commit_began: now,
             uses_start_ts: false,
             has_met_stall: false,
+            known_holder: None,
             has_queued: false,
             early_runs: 0,
         }
@@ -117,6 +121,14 @@ impl AttemptMachine {
         let schedule = self.retries.schedule();
         let is_recent = now < schedule.since + ARRIVAL_AGE_MAX.min(max_age / ARRIVAL_AGE_DIVISOR);
         is_recent && !self.uses_start_ts && schedule.may_use_priority(now)
+    }
+
+    /// The lock holders for which the call's next lock request may wait longer than the hold.
+    pub(crate) fn awaited_holders(&self) -> AwaitedHolders {
+        if self.retries.kind() == CallKind::Blind || self.is_for_range() {
+            return AwaitedHolders::All;
+        }
+        AwaitedHolders::Only(self.known_holder)
     }
 
     #[inline]
@@ -231,6 +243,7 @@ impl AttemptMachine {
     fn on_lost(&mut self, last: Approach, mut loss: AttemptLoss, now: Instant) -> Transition {
         if let Some(attempt) = loss.attempt.take() {
             self.compete_for_keys_of(attempt, loss.reason);
+            self.known_holder = loss.lock_holder().or(self.known_holder);
         }
         if loss.have_locks_expired {
             loss.reason = LossReason::Stalled;
@@ -391,9 +404,8 @@ impl AttemptMachine {
         // hold of this call. This call may get stuck in the same way, and so may every other client
         // that waits for the keys.
         let hold = self.retries.hold(Lane::Exclusive);
-        let is_stall =
-            locks.was_released || locks.idle >= hold / STALL_DIVISOR * (STALL_DIVISOR - 1);
-        if is_stall && self.retries.kind() != CallKind::Blind && !self.has_met_stall {
+        let was_stuck = locks.was_released || is_stall(locks.idle, hold);
+        if was_stuck && self.retries.kind() != CallKind::Blind && !self.has_met_stall {
             self.has_met_stall = true;
             let turns = TurnAction::ReleaseAll;
             return self.retry(approach, LossReason::Stalled, None, turns, now);
@@ -425,6 +437,13 @@ impl AttemptMachine {
                 TurnAction::ReleaseAll,
                 now,
             ),
+            // The closure may no longer need the key. An attempt without locks shows that, and its
+            // commit waits for the lock if it does.
+            Error::Locked(lock) if !self.awaited_holders().contains(lock.held_by) => {
+                self.known_holder = Some(lock.held_by);
+                let turns = TurnAction::ReleaseAll;
+                self.retry(approach, LossReason::Stalled, None, turns, now)
+            }
             // Releases the waiting calls, which are likely to meet the same error. In their turns,
             // they would use up their budgets one after the other.
             Error::Locked(_) | Error::Unavailable(_) => {

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::base::{ConflictReason, Error, Instant, Key};
+use crate::base::{ConflictReason, Error, Instant, Key, Timestamp};
 use crate::txn::contention::queue::{Position, TurnKeys};
 use crate::txn::contention::retry::{Approach, BackoffWindow, LossReason};
 use crate::txn::contention::turns::Lane;
@@ -245,6 +245,16 @@ impl AttemptLoss {
         });
         loss.error = Some(error);
         loss
+    }
+
+    /// The transaction to whose lock it has lost.
+    pub(super) fn lock_holder(&self) -> Option<Timestamp> {
+        match &self.error {
+            Some(Error::WriteConflict(conflict)) if conflict.is_with_lock() => {
+                Some(conflict.conflict_start_ts)
+            }
+            _ => None,
+        }
     }
 
     /// The key of its conflict.

@@ -56,10 +56,15 @@ const TABLE: &[(&str, &[&str], &str, &str, &str)] = &[
     ("transact", &["prepared taken lock-timeout backed-off"], "joined", "Locking", "Lock"),
     ("transact", &[LOCKING], "locked", "Running", "Run(UnderLocks)"),
     ("transact", &[LOCKING], "locks-lost", "BackingOff", "BackOff(Keep, at once)"),
-    ("transact", &[LOCKING], "lock-wait-ended", "Ended", "ReleaseAndFail"),
     ("transact", &[LOCKING], "closed", "Ended", "Fail"),
     ("transact", &[LOCKING, "locked"], "prepared", "Committing", "Commit(Own)"),
     ("transact", &[LOCKING, "locked prepared"], "committed", "Ended", "ReturnAfter(0ns)"),
+    // A lock fails the call only if the closure has run since the call first met that lock.
+    ("transact", &[LOCKING], "lock-wait-ended", "BackingOff", "BackOff(ReleaseAll, at once)"),
+    ("transact", &[LOCKING, "locks-lost backed-off joined"], "lock-wait-ended", "BackingOff", "BackOff(ReleaseAll, at once)"),
+    ("transact", &[LOCKING, "lock-wait-ended backed-off conflict backed-off joined"], "lock-wait-ended", "Ended", "ReleaseAndFail"),
+    ("transact", &["prepared taken lock-timeout backed-off joined"], "lock-wait-ended", "Ended", "ReleaseAndFail"),
+    ("put", &["prepared taken wide-conflict backed-off joined"], "lock-wait-ended", "Ended", "ReleaseAndFail"),
     // A closure that reads its start timestamp.
     ("transact", &[LOCKING], "locked-newer", "Running", "Run(UnderLocks)"),
     ("transact", &[LOCKING, "locked-newer"], "wrong-start-ts", "Committing", "Discard"),
@@ -149,7 +154,13 @@ fn event_of(name: &str) -> AttemptEvent {
         "released" => Waited(Position::Released),
         "left" => Left,
         "locked" | "locked-idle" | "locked-newer" => LocksGranted(Box::new(locks)),
-        "lock-wait-ended" => LocksFailed(locked(&[LockInfo::default().into()]).into()),
+        "lock-wait-ended" => {
+            let lock = LockInfo {
+                lock_version: 2,
+                ..LockInfo::default()
+            };
+            LocksFailed(locked(&[lock.into()]).into())
+        }
         "closed" => LocksFailed(Error::Closed.into()),
         _ => Lost(loss_of(name)),
     }

@@ -9,6 +9,7 @@ mod tests;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ use smallvec::SmallVec;
 
 use super::tuning::{OVERTAKEN_MAX, PRIORITY_TIME, SHARED_WAIT_DIVISOR};
 use crate::base::invariants::CheckInterval;
-use crate::base::{Error, Instant, Key};
+use crate::base::{Error, Instant, Key, sorted_keys};
+use crate::task::PollWatch;
 
 /// The distinct keys of a turn.
 pub(crate) type TurnKeys = SmallVec<[Key; 1]>;
@@ -39,6 +41,8 @@ pub(crate) struct Claim {
     pub(crate) rank: Rank,
     /// The longest time for which its turn makes others wait.
     pub(crate) hold: Duration,
+    /// The turn ends sooner if the call is not polled.
+    pub(crate) polls: Arc<PollWatch>,
 }
 
 /// The state of a call that has entered a queue.
@@ -46,8 +50,8 @@ pub(crate) struct Claim {
 pub(crate) enum Position {
     Waiting,
     InTurn,
-    /// The call has no turn, and is no longer in the queues. Either a turn has exceeded its hold,
-    /// or another call has ended all waits for the key.
+    /// The call has no turn, and is no longer in the queues. A turn has exceeded its hold, another
+    /// call has ended all waits for the key, or this call was not polled in its turn.
     Released,
 }
 
@@ -105,6 +109,7 @@ struct Holder {
     began: Instant,
     /// The end of its hold.
     limit: Instant,
+    polls: Arc<PollWatch>,
 }
 
 impl TurnQueues {
@@ -121,6 +126,10 @@ impl TurnQueues {
 
     pub(super) fn is_empty(&self) -> bool {
         self.queues.is_empty()
+    }
+
+    pub(super) fn has_waiters(&self) -> bool {
+        !self.waiters.is_empty()
     }
 
     pub(super) fn has_queue(&self, key: &Key) -> bool {
@@ -279,6 +288,42 @@ impl TurnQueues {
         }
     }
 
+    /// Checks whether the calls that others wait for are polled, and ends the turns of those that
+    /// are [stalled](PollWatch::check).
+    pub(super) fn check_polls(&mut self, now: Instant) {
+        let awaited = self.queues.iter().filter(|(_, it)| !it.waiting.is_empty());
+        // Sorted, since the order decides which call with several keys goes first.
+        let keys = sorted_keys(awaited.map(|(key, _)| key.clone()).collect());
+        for key in &keys {
+            let mut has_stall = false;
+            while self.remove_stalled(key, now) {
+                has_stall = true;
+                self.advance(key, now);
+            }
+            // A stream that is not polled usually has more calls in the queue. They are all woken
+            // now, so that the next check can pass them at once, and their stalls do not add up.
+            if has_stall && let Some(queue) = self.queues.get(key) {
+                for (_, id) in &queue.waiting {
+                    if let Some(waiter) = self.waiters.get(id) {
+                        waiter.claim.polls.check(now, &mut self.woken);
+                    }
+                }
+            }
+        }
+        self.after_change();
+    }
+
+    /// Removes the stalled calls from the turn of `key`. Returns whether there were any.
+    fn remove_stalled(&mut self, key: &Key, now: Instant) -> bool {
+        let Some(queue) = self.queues.get_mut(key) else {
+            return false;
+        };
+        let count = queue.holders.len();
+        let woken = &mut self.woken;
+        queue.holders.retain(|it| !it.polls.check(now, woken));
+        queue.holders.len() < count
+    }
+
     /// Ends the turn of a key, and all waits for it: the next calls may be stuck for the same
     /// reason, and their limits must not add up.
     pub(super) fn release(&mut self, key: &Key, now: Instant) {
@@ -360,6 +405,7 @@ impl TurnQueues {
                 id,
                 began: now,
                 limit: now + claim.hold,
+                polls: claim.polls.clone(),
             });
         }
     }

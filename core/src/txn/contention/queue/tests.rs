@@ -1,8 +1,12 @@
+use std::future::pending;
+
+use futures_util::FutureExt;
 use proptest::prelude::*;
 use proptest::sample::Index;
 
 use super::*;
 use crate::base::invariants::seeded_cases;
+use crate::task::watched;
 
 const fn at(millis: u64) -> Instant {
     Instant::from_millis(millis)
@@ -15,6 +19,7 @@ fn claim(keys: &str, rank: Rank) -> Claim {
         keys,
         rank,
         hold: Duration::from_secs(1),
+        polls: Arc::default(),
     }
 }
 
@@ -66,6 +71,31 @@ impl Calls {
             turns.push(ids);
         }
         turns
+    }
+}
+
+#[test]
+fn calls_that_are_not_polled_lose_their_turns_within_three_checks() {
+    // For each call in the queue, whether it is polled; and the call in turn after each check.
+    for (polled, expected) in [
+        (&[true, false][..], [1, 1, 1]),
+        (&[false, true], [1, 2, 2]),
+        (&[false, false, false, false, true], [1, 2, 5]),
+        // No call waits for the last one.
+        (&[false], [1, 1, 1]),
+    ] {
+        let mut calls = Calls::of_keys(1, &"k ".repeat(polled.len()));
+        let poll = |claim: &Claim| watched(Some(&claim.polls), pending::<()>()).now_or_never();
+        calls.claims.iter().for_each(|claim| _ = poll(claim));
+        for (now, expected) in [0, 25, 50].into_iter().zip(expected) {
+            calls.queues.check_polls(at(now));
+            calls.queues.check_invariants();
+            assert_eq!(calls.at(Position::InTurn), [expected], "{polled:?}, {now}");
+            let claims = calls.claims.iter().zip(polled);
+            claims
+                .filter(|(_, it)| **it)
+                .for_each(|(claim, _)| _ = poll(claim));
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 //! and slower writes.
 
 mod bystanders;
+mod changed_keys;
 mod crowds;
 mod fairness;
 mod locked_attempts;

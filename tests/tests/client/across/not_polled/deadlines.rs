@@ -1,0 +1,59 @@
+//! `transact` releases its locks at its timeout.
+
+use super::*;
+
+#[test]
+fn the_locks_of_transact_end_at_its_timeout_and_nothing_is_committed_later() {
+    for options in [
+        TransactionOptions::pessimistic(),
+        TransactionOptions::pessimistic().heartbeats(false),
+        TransactionOptions::pipelined(),
+    ] {
+        // The closure returns at once when it is polled again, or makes another call.
+        for makes_call in [false, true] {
+            calm(&[]).run(async |sim| {
+                let client = client_with(&sim, |_| {}).await?.with_timeout(5 * SECOND);
+                let body = async |txn: Transaction| {
+                    txn.put("k", "1").await?;
+                    txn.flush().await?;
+                    sim.sleep(2 * SECOND).await;
+                    if makes_call {
+                        txn.put("l", "1").await?;
+                    }
+                    Ok::<_, Error>(())
+                };
+                let call = run_for(&sim, SECOND, client.transact_with(options.clone(), body)).await;
+                sim.sleep(ms(3_900)).await;
+                assert!(lock_on(&sim, "k").is_some());
+                sim.sleep(ms(300)).await;
+                assert!(lock_on(&sim, "k").is_none(), "{options:?}");
+
+                let result = call.await;
+                assert!(
+                    matches!(result, Err(Error::DeadlineExceeded(_))),
+                    "{result:?}"
+                );
+                assert_eq!(sim.cluster().get("k"), None);
+                Ok(())
+            });
+        }
+    }
+}
+
+#[test]
+fn the_locks_of_a_first_flush_that_hangs_end_at_the_timeout() {
+    calm(&["m"]).run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?.with_timeout(2 * SECOND);
+        fail_for_key(&sim, "Flush", "z", Failure::Delay(15 * SECOND));
+        let body = async |txn: Transaction| {
+            txn.batch_put([("k", "1"), ("z", "1")]).await?;
+            txn.flush().await
+        };
+        let call = client.transact_with(TransactionOptions::pipelined(), body);
+        let _call = run_for(&sim, SECOND, call).await;
+        assert!(lock_on(&sim, "k").is_some());
+        sim.sleep(2 * SECOND).await;
+        assert!(lock_on(&sim, "k").is_none());
+        Ok(())
+    });
+}

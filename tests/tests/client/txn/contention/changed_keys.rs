@@ -1,0 +1,70 @@
+//! A retry does not wait for long at a key that its closure does not need.
+
+use tikv_core::Error;
+use tikv_tests::kit::fail_for_key;
+
+use super::*;
+
+/// Appends to the batch that `open` names. During the first run, another client opens the next
+/// batch and writes `conflicting`. It then locks the old batch, and keeps that lock.
+fn append_beside_processor(conflicting: &'static str, options: TransactionOptions) {
+    data_centre().run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?;
+        let other = client_with(&sim, |_| {}).await?;
+        sim.cluster().put("open", "batch/1");
+        let processor = other.begin_pessimistic().await?;
+        // The processor takes its lock between the first attempt and the lock request of the retry.
+        fail_for_key(&sim, "Prewrite", "own", Failure::Delay(ms(20)));
+        let runs = Cell::new(0);
+        let body = async |txn: Transaction| {
+            let batch = txn.get("open").await?.expect("a batch is open");
+            txn.batch_put([(batch, "a row"), ("own".into(), "1")])
+                .await?;
+            if runs.replace(runs.get() + 1) == 0 {
+                sim.cluster().put("open", "batch/2");
+                sim.cluster().put(conflicting, "other");
+            }
+            Ok::<_, Error>(())
+        };
+        let append = sim.within(ms(2_000), client.transact_with(options.clone(), body));
+        let process = async {
+            sim.sleep(ms(10)).await;
+            processor.lock_keys(["batch/1"]).await
+        };
+        let (appended, locked) = join(append, process).await;
+        locked?;
+        assert_eq!(appended, Some(Ok(())), "{conflicting}, {options:?}");
+        assert_eq!(client.get("batch/2").await?, Some("a row".into()));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_retry_runs_its_closure_again_instead_of_waiting_for_a_key_of_the_lost_attempt() {
+    for conflicting in ["own", "batch/1"] {
+        let options = TransactionOptions::optimistic();
+        append_beside_processor(conflicting, options.clone());
+        append_beside_processor(conflicting, options.commit_lock_timeout(ms(100)));
+    }
+}
+
+#[test]
+fn a_retry_locks_no_key_that_its_filter_rejects() {
+    data_centre().run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?;
+        let holder = client.begin_pessimistic().await?;
+        holder.lock_keys(["a"]).await?;
+        let runs = Cell::new(0);
+        let body = async |txn: Transaction| {
+            txn.batch_put([("a", "1"), ("k", "1"), ("z", "1")]).await?;
+            if runs.replace(runs.get() + 1) == 0 {
+                sim.cluster().put("z", "other");
+            }
+            Ok::<_, Error>(())
+        };
+        let options = TransactionOptions::optimistic().write_filter(|key, _, _| &**key != b"a");
+        let call = sim.within(ms(100), client.transact_with(options, body));
+        assert_eq!(call.await, Some(Ok(())));
+        Ok(())
+    });
+}
