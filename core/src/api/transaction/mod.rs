@@ -379,10 +379,8 @@ fn new_buffer(shared: &Shared, config: &ProtocolConfig, mode: Mode) -> MemBuffer
         Mode::Optimistic | Mode::Pessimistic => config.txn.max_bytes,
     };
     buffer.set_limits(config.txn.max_entry_bytes, max_bytes);
-    match mode {
-        Mode::Optimistic => {}
-        Mode::Pessimistic => buffer.record_locks(),
-        Mode::Pipelined => buffer.refuse_empty_values(),
+    if mode == Mode::Pipelined {
+        buffer.refuse_empty_values();
     }
     let codec = shared.cluster.regions.codec();
     buffer.set_key_limit(codec.key_len_max(config.requests.max_key_bytes));

@@ -55,6 +55,11 @@ impl KeyFlags {
         .union(Self::NEED_CONSTRAINT_CHECK_IN_PREWRITE)
         .union(Self::LOCKED_IN_SHARE_MODE);
 
+    /// The flags that describe a pessimistic lock.
+    pub(super) const OF_LOCK: KeyFlags = Self::LOCKED
+        .union(Self::LOCKED_VALUE_EXISTS)
+        .union(Self::LOCKED_IN_SHARE_MODE);
+
     /// The bits of all flags.
     const DEFINED_BITS: u16 = 0x3FFF;
 
@@ -189,7 +194,8 @@ pub enum FlagOp {
     DelPresumeKeyNotExists,
     /// The key is locked.
     SetKeyLocked,
-    /// The key is not locked.
+    /// The key is not locked. This releases no pessimistic lock in TiKV: the transaction keeps it,
+    /// as after a [reset](super::MemBuffer::reset).
     DelKeyLocked,
     /// The key will need a lock.
     SetNeedLocked,

@@ -13,7 +13,7 @@
 //! | `mod` | the buffer: reads, sizes, memory |
 //! | `write` | sets, deletions, flag updates, limits |
 //! | `stages` | stages, checkpoints, history, discarding the values |
-//! | `reset` | clearing the buffer, and the locks that outlive that |
+//! | `reset` | clearing the buffer, and how its transaction notices that |
 //! | `compact` | freeing replaced values |
 //! | `undos` | whether writes were undone after a reader copied them |
 //! | `emptied` | ranges in which all stored rows are deleted |
@@ -49,7 +49,6 @@ mod write;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
@@ -70,6 +69,7 @@ use emptied::EmptiedRanges;
 use index::Index;
 use log::ValueLog;
 use overlay::Overlay;
+use reset::Witnessed;
 use stages::LiveCheckpoint;
 use table::{EntryId, EntryTable, RecordIndex};
 use undos::Undos;
@@ -120,9 +120,7 @@ pub struct MemBuffer {
     /// Whether a key was ever deleted.
     has_deletions: bool,
     refuses_empty_values: bool,
-    /// The keys that were locked at a reset, with the flags of their locks. It is `None` unless the
-    /// flags are the only record of a transaction's locks in TiKV.
-    locks_before_reset: Option<BTreeMap<Key, KeyFlags>>,
+    pub(crate) witnessed: Witnessed,
     /// Whether its transaction has ended.
     is_closed: bool,
     /// Whether its transaction has returned a commit token.
@@ -155,7 +153,7 @@ impl MemBuffer {
             dirty: false,
             has_deletions: false,
             refuses_empty_values: false,
-            locks_before_reset: None,
+            witnessed: Witnessed::default(),
             is_closed: false,
             is_frozen: false,
             undos: Undos::default(),

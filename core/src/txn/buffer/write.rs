@@ -93,15 +93,15 @@ impl MemBuffer {
         self.total_limit
     }
 
-    /// Takes out everything that was written, to be flushed. The limits and the locks from before a
-    /// reset stay. Earlier checkpoints, cursors and snapshots become invalid.
+    /// Takes out everything that was written, to be flushed. The limits stay. Earlier
+    /// checkpoints, cursors and snapshots become invalid.
     pub(crate) fn take_writes(&mut self) -> MemBuffer {
         let mut undos = std::mem::take(&mut self.undos);
         undos.record(0);
         let empty = MemBuffer {
             undos,
             is_frozen: self.is_frozen,
-            locks_before_reset: self.locks_before_reset.take(),
+            witnessed: self.witnessed,
             refuses_empty_values: self.refuses_empty_values,
             key_limit: self.key_limit,
             entry_limit: self.entry_limit,
@@ -207,8 +207,8 @@ impl MemBuffer {
     }
 
     /// Applies `ops` to the flags of a key that has passed [`check_key`](Self::check_key).
-    pub(crate) fn set_flags(&mut self, key: &[u8], ops: &[FlagOp]) {
-        self.store(key, EntryChange::FlagsOnly, ops);
+    pub(crate) fn set_flags(&mut self, key: &[u8], ops: &[FlagOp]) -> EntryId {
+        self.store(key, EntryChange::FlagsOnly, ops)
     }
 
     /// Checks that a key can have flags. Fails as [`MemBuffer::update_flags`].
@@ -249,6 +249,9 @@ impl MemBuffer {
     fn write(&mut self, key: &[u8], change: EntryChange<'_>, ops: &[FlagOp]) -> Result<()> {
         self.check_write(key, &change)?;
         let is_write = !matches!(change, EntryChange::FlagsOnly);
+        if ops.contains(&FlagOp::DelKeyLocked) {
+            self.witnessed.locks = 0;
+        }
         self.store(key, change, ops);
         if is_write {
             self.check_size(self.size)?;
@@ -256,7 +259,7 @@ impl MemBuffer {
         Ok(())
     }
 
-    fn store(&mut self, key: &[u8], change: EntryChange<'_>, ops: &[FlagOp]) {
+    fn store(&mut self, key: &[u8], change: EntryChange<'_>, ops: &[FlagOp]) -> EntryId {
         let in_stage = !self.stages.is_empty();
         self.write_seq += 1;
         self.has_deletions |= matches!(change, EntryChange::Deletion);
@@ -294,6 +297,7 @@ impl MemBuffer {
             EntryChange::Deletion => self.write_value(id, None),
             EntryChange::FlagsOnly => {}
         }
+        id
     }
 
     /// Checks that the application may change values.
@@ -383,7 +387,7 @@ impl MemBuffer {
         Ok(())
     }
 
-    pub(super) fn find_or_add(&mut self, key: &[u8]) -> EntryId {
+    fn find_or_add(&mut self, key: &[u8]) -> EntryId {
         if let Some(id) = self.last.get(&self.table, key) {
             return id;
         }

@@ -110,6 +110,11 @@ impl TxnLocks {
         self.table().primary().cloned()
     }
 
+    /// Flags all locks in the transaction's `buffer`, even those that the application has erased.
+    pub(crate) fn restore_flags(&self, buffer: &mut MemBuffer) {
+        self.table().kept.restore_all(buffer);
+    }
+
     pub(crate) fn is_rolled_back(&self) -> bool {
         self.table().is_rolled_back
     }

@@ -143,6 +143,15 @@ impl Statement {
         self.current.get(key)
     }
 
+    /// As [`current`](Self::current). A dropped statement's lock only counts for a call that has
+    /// its permit, and so comes before the release.
+    pub(super) fn lock_for_call(&self, key: &Key, has_permit: bool) -> Option<&Held> {
+        if self.is_cancelling() && !has_permit {
+            return None;
+        }
+        self.current(key)
+    }
+
     /// Whether this attempt has locked anything.
     pub(super) fn has_locks(&self) -> bool {
         !self.current.is_empty()

@@ -1,23 +1,24 @@
 //! The lock state of a pessimistic transaction, and the events that change it. No I/O.
 //!
-//! The locked keys are flags in the transaction's buffer, where applications read them, or belong
-//! to the running [`Statement`]. Only this module changes either. An event that gives up locks
-//! returns a [`Release`].
+//! A locked key is among the [`KeptLocks`], or belongs to the running [`Statement`]. Only this
+//! module changes either. An event that gives up locks returns a [`Release`].
 
 mod invariants;
+mod kept;
 mod statements;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 
+use self::kept::KeptLocks;
 use super::call::{LockProgress, Wanted};
 use super::plan::{LockOptions, Plan, classify_keys};
 use super::statement::{Held, Statement};
 use crate::base::invariants::CheckInterval;
 use crate::base::{Error, Key, Result, Timestamp, sorted_keys};
 use crate::task::QueuePermit;
-use crate::txn::buffer::{FlagOp, KeyFlags, MemBuffer};
+use crate::txn::buffer::{FlagOp, MemBuffer};
 use crate::txn::lock::heartbeat::Heartbeats;
 
 /// The locks of one transaction.
@@ -41,6 +42,7 @@ pub(super) struct LockTable {
     forced: BTreeMap<Key, Timestamp>,
     /// Whether a forced request got no response. That request may lock its key at any timestamp.
     has_lost_forced_request: bool,
+    pub(super) kept: KeptLocks,
     /// The statement with fair locking that is running.
     statement: Option<Statement>,
     /// Whether a call has sent requests. After a failure, its locks may still have to be removed.
@@ -132,9 +134,11 @@ impl LockTable {
         options: &LockOptions,
         has_permit: bool,
     ) -> Result<Plan> {
-        let lock_of = |key: &Key| self.of_attempt(key, has_permit);
-        let flags = |key: &Key| lock_of(key).map(Held::flags).or_else(|| buffer.flags(key));
-        let mut plan = classify_keys(keys, |key| flags(key).unwrap_or_default(), options)?;
+        let statement = self.statement.as_ref();
+        let lock_of = |key: &Key| statement?.lock_for_call(key, has_permit);
+        let kept = self.kept.flags(buffer);
+        let flags = |key: &Key| lock_of(key).map_or_else(|| kept.of(key), Held::flags);
+        let mut plan = classify_keys(keys, flags, options)?;
         let is_refuted =
             |key: &&Key| plan.already_locked[*key].exists && buffer.presumes_not_exists(key);
         if let Some(key) = plan.already_locked.keys().rfind(is_refuted).cloned() {
@@ -152,8 +156,11 @@ impl LockTable {
             let key_conflict = lock_of(key).and_then(|held| held.locked.conflict());
             result.conflict_ts = key_conflict.max(statement_conflict);
         }
-        if plan.to_lock.is_empty() && options.is_permanent {
-            self.keep(plan.already_locked.keys());
+        if plan.to_lock.is_empty() {
+            self.kept.restore(buffer, keys);
+            if options.is_permanent {
+                self.keep(plan.already_locked.keys());
+            }
         }
         Ok(plan)
     }
@@ -260,8 +267,9 @@ impl LockTable {
         }
 
         for (key, value) in locked.clone() {
-            set_locked(buffer, key, value.exists, options.shared);
+            self.kept.add(buffer, key, value.exists, options.shared);
         }
+        self.kept.restore(buffer, &wanted.already_locked);
         self.keep(locked.map(|(key, _)| key).chain(&wanted.already_locked));
     }
 
@@ -305,11 +313,12 @@ impl LockTable {
 
     /// Handles the response to a request that had timed out. Releases the keys that the transaction
     /// does not need.
-    pub(super) fn on_late_response(&self, buffer: &MemBuffer, mut keys: Vec<Key>) -> Release {
+    pub(super) fn on_late_response(&mut self, buffer: &MemBuffer, mut keys: Vec<Key>) -> Release {
+        let kept = self.kept.flags(buffer);
         let is_needed = |key: &Key| {
             let statement = self.statement.as_ref();
             statement.is_some_and(|it| it.current(key).is_some() || it.was_locked(key))
-                || buffer.flags(key).is_some_and(KeyFlags::is_locked)
+                || kept.of(key).is_locked()
         };
         keys.retain(|key| self.has_ended || !is_needed(key));
         let keys = sorted_keys(keys);
@@ -354,12 +363,11 @@ impl LockTable {
     }
 
     /// The recorded locks, and the locks on `keys_of_calls`, which running calls have taken.
-    pub(super) fn all_locks(&self, buffer: &MemBuffer, keys_of_calls: Vec<Key>) -> Release {
-        let entries = buffer.iter_with_flags(..);
-        let locked = entries.filter(|entry| entry.flags().is_locked());
-        let others = self.statement_keys().cloned().chain(keys_of_calls);
-        let others = others.chain(buffer.keys_locked_before_reset().cloned());
-        let keys = sorted_keys(locked.map(|it| it.to_key()).chain(others).collect());
+    pub(super) fn all_locks(&mut self, buffer: &MemBuffer, keys_of_calls: Vec<Key>) -> Release {
+        let mut keys = keys_of_calls;
+        keys.extend(self.kept.flags(buffer).locked_keys());
+        keys.extend(self.statement_keys().cloned());
+        let keys = sorted_keys(keys);
         let up_to = Some(self.for_update_ts);
         Release { keys, up_to }
     }
@@ -389,20 +397,6 @@ fn record_conflicts(statement: &mut Statement, options: &LockOptions, progress: 
         newest = newest.max(progress.sent_ts);
     }
     statement.conflict_ts = statement.conflict_ts.max(newest);
-}
-
-fn set_locked(buffer: &mut MemBuffer, key: &Key, exists: bool, shared: bool) {
-    let mode = if shared {
-        FlagOp::SetKeyLockedInShareMode
-    } else {
-        FlagOp::SetKeyLockedInExclusiveMode
-    };
-    let value = if exists {
-        FlagOp::SetKeyLockedValueExists
-    } else {
-        FlagOp::SetKeyLockedValueNotExists
-    };
-    buffer.set_flags(key, &[FlagOp::SetKeyLocked, mode, value]);
 }
 
 /// Clears the flag of keys that were presumed absent, and could not be locked. With the flag, a

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{LockTable, Release, set_locked};
+use super::{LockTable, Release};
 use crate::base::{Error, Instant, Key, Result};
 use crate::txn::buffer::MemBuffer;
 use crate::txn::pessimistic::plan::{LockOptions, LockedKey, Plan};
@@ -19,14 +19,9 @@ impl LockTable {
         self.statement.iter().flat_map(|statement| statement.keys())
     }
 
-    /// The attempt's lock of a key. A dropped statement's lock only counts for a call that has its
-    /// permit, and so comes before the release.
+    /// The attempt's lock of a key, as [`lock_for_call`](super::Statement::lock_for_call).
     pub(crate) fn of_attempt(&self, key: &Key, has_permit: bool) -> Option<&Held> {
-        let statement = self.statement.as_ref()?;
-        if statement.is_cancelling() && !has_permit {
-            return None;
-        }
-        statement.current(key)
+        self.statement.as_ref()?.lock_for_call(key, has_permit)
     }
 
     /// Begins a statement, which reads at the present `for_update_ts`. Fails if another one is
@@ -90,7 +85,7 @@ impl LockTable {
             .take_if(|it| it.is_dropped() && !it.is_cancelling());
 
         for (key, exists) in kept {
-            set_locked(buffer, &key, exists, false);
+            self.kept.add(buffer, &key, exists, false);
         }
         for key in &released {
             self.forced.remove(key);

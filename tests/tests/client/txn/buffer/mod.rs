@@ -1,4 +1,5 @@
 //! The write buffer of a transaction.
 
 mod checkpoints;
+mod erased_locks;
 mod unions;
