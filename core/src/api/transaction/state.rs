@@ -56,6 +56,9 @@ impl Transaction {
     /// pessimistic transaction does not detect conflicts on keys that are written here and not
     /// [locked](Self::lock_keys), and its commit rolls back other transactions that lock them.
     ///
+    /// Replacing the buffer, as with `mem::take`, acts as a [reset](MemBuffer::reset) that also
+    /// removes the limits. If the commit has begun, it keeps its writes or fails as invalid.
+    ///
     /// The returned guard blocks all other calls of this transaction; do not hold it across an
     /// `await`.
     pub fn buffer(&self) -> impl DerefMut<Target = MemBuffer> + '_ {

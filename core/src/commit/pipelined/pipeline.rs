@@ -247,7 +247,7 @@ impl Pipeline {
 
         progress.flushed = progress.flushed.plus(buffer);
         progress.cache = ValueCache::default();
-        let mut writes = buffer.take_writes();
+        let mut writes = buffer.take_for_flush();
         writes.seal();
         self.has_deletions
             .fetch_or(writes.has_deletions(), Ordering::AcqRel);
@@ -514,6 +514,7 @@ impl Pipeline {
             progress.has_ended = true;
             return Ok(FinishStep::Commit(None));
         }
+        self.buffer.lock().check_flushes(self.generation())?;
         if progress.blocks_commit() {
             return Ok(FinishStep::Wait);
         }

@@ -1,28 +1,72 @@
 //! Clearing the buffer, and the counts by which its transaction notices that.
 //!
 //! The application can reset the buffer or replace it, but that undoes nothing in TiKV. So the
-//! transaction counts its locks both in the buffer and outside of it. If the counts differ, the
-//! buffer does not show them all.
+//! transaction counts its locks and flushes both in the buffer and outside of it. If the counts
+//! differ, the buffer was cleared after one of them.
 
 use super::{KeyFlags, MemBuffer};
+use crate::base::{Error, Result};
 
 /// The work of a transaction in TiKV that its buffer has witnessed. Empty in a new buffer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Witnessed {
     /// The pessimistic locks since a flag of one was last erased.
     pub(crate) locks: usize,
+    /// The flushes begun.
+    flushes: u64,
+    /// Whether a commit has begun to wait for lock calls.
+    has_commit: bool,
 }
 
 impl MemBuffer {
     /// Clears the buffer, and keeps its limits (client-go: `Reset`).
     ///
-    /// | transaction | effect |
-    /// |---|---|
-    /// | optimistic | The commit does not check the keys that were locked before. A serializable one still validates its reads |
-    /// | pessimistic | The keys stay locked, and the commit fails if one of those locks was lost. But if nothing is written or locked after the reset, the commit only releases them |
+    /// - The commit of an optimistic transaction does not check the keys that were locked before.
+    ///   A serializable one still validates its reads.
+    /// - A pessimistic transaction keeps its locks, and its commit fails if it has lost one of
+    ///   them. But if it writes and locks nothing after the reset, its commit only releases them.
+    /// - A pipelined transaction can't undo flushed writes. So if a flush has begun, even an
+    ///   automatic one, its commit fails as [invalid](Error::InvalidArgument) and removes them.
+    ///
+    /// It does nothing once the transaction has ended or is committing.
     pub fn reset(&mut self) {
+        if self.is_closed {
+            return;
+        }
         self.take_writes();
         self.witnessed = Witnessed::default();
+    }
+
+    /// Takes out everything that was written, to be flushed.
+    pub(crate) fn take_for_flush(&mut self) -> MemBuffer {
+        self.witnessed.flushes += 1;
+        self.take_writes()
+    }
+
+    /// Checks that the buffer was not cleared after the first of its transaction's `flushes`.
+    pub(crate) fn check_flushes(&self, flushes: u64) -> Result<()> {
+        if self.witnessed.flushes != flushes {
+            return Err(Error::invalid_argument(
+                "the buffer was reset after a flush, which can't be undone: use a new transaction",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Closes the buffer for a commit that has to wait before it reads the writes.
+    pub(crate) fn close_for_commit(&mut self) {
+        self.close();
+        self.witnessed.has_commit = true;
+    }
+
+    /// Checks that this is the buffer of [`close_for_commit`](Self::close_for_commit).
+    pub(crate) fn check_not_replaced(&self) -> Result<()> {
+        if !self.witnessed.has_commit {
+            return Err(Error::invalid_argument(
+                "the buffer was replaced after the commit had begun",
+            ));
+        }
+        Ok(())
     }
 
     /// Gives a key the flags of a pessimistic lock. The key must have passed

@@ -93,13 +93,14 @@ impl MemBuffer {
         self.total_limit
     }
 
-    /// Takes out everything that was written, to be flushed. The limits stay. Earlier
-    /// checkpoints, cursors and snapshots become invalid.
-    pub(crate) fn take_writes(&mut self) -> MemBuffer {
+    /// Takes out everything that was written. The limits stay. Earlier checkpoints, cursors and
+    /// snapshots become invalid.
+    pub(super) fn take_writes(&mut self) -> MemBuffer {
         let mut undos = std::mem::take(&mut self.undos);
         undos.record(0);
         let empty = MemBuffer {
             undos,
+            is_closed: self.is_closed,
             is_frozen: self.is_frozen,
             witnessed: self.witnessed,
             refuses_empty_values: self.refuses_empty_values,
@@ -197,7 +198,13 @@ impl MemBuffer {
     ///
     /// Fails with [`Error::KeyTooLarge`], and with [`Error::TransactionEnded`] once the values
     /// are discarded. The entry and total size limits do not apply, so that flags are never lost.
+    ///
+    /// It changes nothing once the transaction has ended or is committing. A flush takes the flags
+    /// out of the buffer, so in a pipelined transaction, pass them with the write instead.
     pub fn update_flags(&mut self, key: &[u8], ops: &[FlagOp]) -> Result<()> {
+        if self.is_closed {
+            return self.check_key(key);
+        }
         self.write(key, EntryChange::FlagsOnly, ops)
     }
 

@@ -2,4 +2,5 @@
 
 mod checkpoints;
 mod erased_locks;
+mod erased_writes;
 mod unions;
