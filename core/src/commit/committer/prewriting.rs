@@ -313,14 +313,12 @@ impl BatchWork for Prewrite<'_> {
             self.committer.point.on_failure(&parts, false);
         }
         match verdict {
+            Err(Error::AssertionFailed(failed)) if input.mutations.asserts_insert(&failed.key) => {
+                Err(Error::KeyExists { key: failed.key })
+            }
             Err(error @ Error::AssertionFailed(_)) if !is_optimistic => {
                 self.failed_assertion.lock().get_or_insert(error);
                 Ok(BatchOutcome::Done)
-            }
-            Err(Error::AssertionFailed(failed))
-                if input.mutations.is_deleted_insert(&failed.key) =>
-            {
-                Err(Error::KeyExists { key: failed.key })
             }
             verdict => verdict,
         }

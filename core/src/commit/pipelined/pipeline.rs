@@ -273,7 +273,8 @@ impl Pipeline {
         generation: u64,
         writes: &MemBuffer,
     ) -> Result<()> {
-        let Some(mutations) = Mutations::collect(writes, false)? else {
+        let flushed = self.progress.lock().range.clone();
+        let Some(mutations) = Mutations::collect_flush(writes, flushed.as_ref())? else {
             return Ok(());
         };
         reject_locks(&mutations)?;

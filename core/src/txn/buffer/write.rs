@@ -176,7 +176,8 @@ impl MemBuffer {
         self.delete(key)
     }
 
-    /// Inserts a key that must not exist. TiKV checks that no later than at prewrite.
+    /// Inserts a key that must not exist. TiKV checks that no later than at prewrite, even if the
+    /// key is deleted again.
     ///
     /// A key that the buffer itself has deleted, without having presumed it absent, is simply
     /// written. Fails as [`MemBuffer::put`], and with [`Error::KeyExists`] if the buffer holds a
