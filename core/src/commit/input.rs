@@ -86,6 +86,8 @@ impl CommitInput {
     pub(crate) fn take_locks(&mut self, locks: HandedOver) {
         self.for_update_ts = locks.for_update_ts;
         self.mutations.set_locked_at(locks.locked_at);
+        self.mutations
+            .omit_repeated_checks(self.start_ts, locks.for_update_ts);
         if let Some(heartbeats) = &locks.heartbeats {
             heartbeats.keep_for_commit();
         }

@@ -57,6 +57,11 @@ impl MemBuffer {
             }
             moved.push(head);
         }
+        let replaced_flags = std::mem::take(&mut self.replaced_flags).into_iter();
+        self.replaced_flags = replaced_flags
+            .filter(|(at, _)| is_needed[*at as usize])
+            .map(|(at, flags)| (moved[at as usize], flags))
+            .collect();
         let checkpoints = self.checkpoints.iter_mut().map(|live| &mut live.position);
         for boundary in checkpoints.chain(&mut self.stages) {
             // The last record before a boundary is always needed.

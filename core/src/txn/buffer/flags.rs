@@ -1,8 +1,7 @@
 //! The flags of a key: 16 bits, and the operations that change them.
 //!
 //! Flags belong to the key, not to one of its values, so stages and checkpoints do not roll them
-//! back, except when a key's first value is undone: then only [the persistent
-//! ones](KeyFlags::persistent) stay. The caller is responsible for sensible combinations; no
+//! back, except as [`FlagOp`] describes. The caller is responsible for sensible combinations; no
 //! operation fails. (client-go: `kv.KeyFlags`, `kv.FlagsOp`)
 
 use std::fmt;
@@ -95,6 +94,11 @@ impl KeyFlags {
         KeyFlags(self.0 & !other.0)
     }
 
+    /// The flags that are set in both `self` and `other`.
+    pub(super) const fn intersection(self, other: KeyFlags) -> Self {
+        KeyFlags(self.0 & other.0)
+    }
+
     /// Only the flags that outlive the key's values (client-go: `AndPersistent`).
     #[must_use]
     pub const fn persistent(self) -> Self {
@@ -182,8 +186,14 @@ pub enum Assertion {
 /// One change of a key's flags (client-go: `kv.FlagsOp`).
 ///
 /// No operation clears `PREWRITE_ONLY`, `IGNORED_IN_2PC`, `READABLE`, `NEWLY_INSERTED` or
-/// `PREVIOUS_PRESUME_NOT_EXISTS`. Like all flags that are not [persistent](KeyFlags::persistent),
-/// they are cleared when the key's first value is undone.
+/// `PREVIOUS_PRESUME_NOT_EXISTS`.
+///
+/// Undoing writes changes the flags of their keys in three cases:
+///
+/// - If no write of the key is left, only the [persistent](KeyFlags::persistent) flags stay.
+/// - A write that is restored gets back `PRESUME_NOT_EXISTS` and
+///   `NEED_CONSTRAINT_CHECK_IN_PREWRITE`, if it had them when it was replaced.
+/// - A deletion that is restored loses the presumption and `NEWLY_INSERTED` of later writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 #[doc(alias = "FlagsOp")]
@@ -213,7 +223,8 @@ pub enum FlagOp {
     SetIgnoredIn2PC,
     /// The key may be read.
     SetReadable,
-    /// The transaction inserted the key.
+    /// The transaction inserted the key, which had no stored value. A write that replaces a
+    /// deletion ignores this, since the deleted key may have one.
     SetNewlyInserted,
     /// Assert that the key exists.
     SetAssertExist,
@@ -226,8 +237,12 @@ pub enum FlagOp {
     /// Check the key for conflicts at prewrite.
     ///
     /// With it, a write of a pessimistic transaction through its buffer needs no lock and sends no
-    /// request. The commit fails if another transaction has written the key since this one began.
-    /// Pass it with every such write: a write without it clears the flag.
+    /// request. The commit fails if another transaction has written the key since this one began,
+    /// even if this one locks the key after the write. A key that was locked before the write is
+    /// protected by its lock instead.
+    ///
+    /// Pass it with every such write. A write without it, such as
+    /// [`Transaction::put`](crate::Transaction::put), clears the flag until that write is undone.
     SetNeedConstraintCheckInPrewrite,
     /// Clears [`KeyFlags::NEED_CONSTRAINT_CHECK_IN_PREWRITE`].
     DelNeedConstraintCheckInPrewrite,

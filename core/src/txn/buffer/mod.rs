@@ -13,6 +13,7 @@
 //! | `mod` | the buffer: reads, sizes, memory |
 //! | `write` | sets, deletions, flag updates, limits |
 //! | `stages` | stages, checkpoints, history, discarding the values |
+//! | `checks` | the checks of a write, across later writes, undos and locks |
 //! | `reset` | clearing the buffer, and how its transaction notices that |
 //! | `compact` | freeing replaced values |
 //! | `undos` | whether writes were undone after a reader copied them |
@@ -31,6 +32,7 @@
 
 mod arena;
 mod before;
+mod checks;
 mod compact;
 mod direction;
 mod emptied;
@@ -49,6 +51,7 @@ mod write;
 #[cfg(test)]
 mod tests;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
@@ -109,6 +112,8 @@ pub struct MemBuffer {
     /// The checkpoints that can be reverted to, one per position, oldest first.
     checkpoints: Vec<LiveCheckpoint>,
     checkpoint_serial: u64,
+    /// The flags that some records had when they were replaced: see `checks`.
+    replaced_flags: BTreeMap<RecordIndex, KeyFlags>,
     /// The size of the log from which the next replacement of a value looks for values to free.
     compact_at: usize,
     len: usize,
@@ -119,6 +124,9 @@ pub struct MemBuffer {
     dirty: bool,
     /// Whether a key was ever deleted.
     has_deletions: bool,
+    /// The keys that were locked after a write that needs a check for conflicts. `None` until a
+    /// key is flagged for that check.
+    locked_after_write: Option<BTreeSet<Key>>,
     refuses_empty_values: bool,
     pub(crate) witnessed: Witnessed,
     /// Whether its transaction has ended.
@@ -144,6 +152,7 @@ impl MemBuffer {
             stages: Vec::new(),
             checkpoints: Vec::new(),
             checkpoint_serial: 0,
+            replaced_flags: BTreeMap::new(),
             compact_at: compact::GROWTH_MIN,
             len: 0,
             size: 0,
@@ -152,6 +161,7 @@ impl MemBuffer {
             total_limit: usize::MAX,
             dirty: false,
             has_deletions: false,
+            locked_after_write: None,
             refuses_empty_values: false,
             witnessed: Witnessed::default(),
             is_closed: false,

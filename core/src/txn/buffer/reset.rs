@@ -75,8 +75,11 @@ impl MemBuffer {
         let id = self.set_flags(key, &[]);
         self.dirty = true;
         let slot = self.table.slot_mut(id);
-        let flags = slot.flags().without(KeyFlags::OF_LOCK);
-        let flags = flags.without(KeyFlags::NEED_CONSTRAINT_CHECK_IN_PREWRITE);
+        let mut flags = slot.flags().without(KeyFlags::OF_LOCK);
+        // A write keeps its check, since the lock may be newer than another transaction's commit.
+        if slot.head().is_none() {
+            flags = flags.without(KeyFlags::NEED_CONSTRAINT_CHECK_IN_PREWRITE);
+        }
         slot.set_flags(flags.union(lock));
     }
 

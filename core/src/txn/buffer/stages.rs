@@ -1,8 +1,8 @@
 //! Undoing writes: stages, checkpoints, and the history they keep.
 //!
-//! Undoing a value gives the key its previous one. Undoing a key's first value leaves its
-//! persistent flags, or a dead entry. In all other cases, the flags that were written in a stage
-//! stay. This is as in client-go: undoing a statement does not release its locks.
+//! Undoing a value gives the key its previous one, with [its checks](super::checks). Undoing a
+//! key's first value leaves its persistent flags, or a dead entry. In all other cases, the flags
+//! that were written in a stage stay, as in client-go: undoing a statement releases no lock.
 
 use super::MemBuffer;
 use super::iter::Entry;
@@ -250,7 +250,10 @@ impl MemBuffer {
             let slot = self.table.slot_mut(record.entry);
             slot.head = record.prev;
             match slot.head() {
-                Some(at) => self.size += self.log.len_at(at),
+                Some(at) => {
+                    self.size += self.log.len_at(at);
+                    self.on_restore(record.entry, at, position);
+                }
                 None => {
                     without_value.push(record.entry);
                     let flags = slot.flags().persistent();

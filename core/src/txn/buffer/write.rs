@@ -260,6 +260,9 @@ impl MemBuffer {
         if ops.contains(&FlagOp::DelKeyLocked) {
             self.witnessed.locks = 0;
         }
+        if ops.contains(&FlagOp::SetNeedConstraintCheckInPrewrite) {
+            self.on_conflict_check(key);
+        }
         self.store(key, change, ops);
         if is_write {
             self.check_size(self.size)?;
@@ -287,17 +290,22 @@ impl MemBuffer {
             self.len += 1;
             self.size += slot.key_len();
         }
-        let old_flags = match change {
+        let old_flags = slot.flags();
+        let (kept_flags, replaced) = match change {
             // A write clears this flag, unless `ops` set it again.
-            EntryChange::Value(_) | EntryChange::Deletion => slot
-                .flags()
-                .without(KeyFlags::NEED_CONSTRAINT_CHECK_IN_PREWRITE),
-            EntryChange::FlagsOnly => slot.flags(),
+            EntryChange::Value(_) | EntryChange::Deletion => (
+                old_flags.without(KeyFlags::NEED_CONSTRAINT_CHECK_IN_PREWRITE),
+                slot.head(),
+            ),
+            EntryChange::FlagsOnly => (old_flags, None),
         };
-        let flags = old_flags.apply(ops);
+        let flags = kept_flags.apply(ops);
         slot.set_flags(flags);
         if !flags.persistent().is_empty() {
             self.dirty = true;
+        }
+        if let Some(at) = replaced {
+            self.on_replace(id, at, old_flags);
         }
 
         match change {

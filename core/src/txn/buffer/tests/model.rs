@@ -15,6 +15,8 @@ struct Cell {
     present: bool,
     flags: KeyFlags,
     values: Vec<(u32, Vec<u8>)>,
+    /// The flags of each value when it was last replaced, by number of record.
+    replaced: BTreeMap<u32, KeyFlags>,
 }
 
 /// All values at a moment.
@@ -66,12 +68,19 @@ impl Model {
         }
         let cell = self.cells.entry(key.to_vec()).or_default();
         cell.present = true;
+        let old_flags = cell.flags;
         if value.is_some() {
             cell.flags = cell.flags.apply(&[DelNeedConstraintCheckInPrewrite]);
         }
         cell.flags = cell.flags.apply(ops);
         self.dirty |= cell.flags.persistent() != KeyFlags::EMPTY;
         let Some(value) = value else { return };
+        if let Some((number, old)) = cell.values.last() {
+            cell.replaced.insert(*number, old_flags);
+            if old.is_empty() && !old_flags.contains(KeyFlags::NEWLY_INSERTED) {
+                cell.flags = cell.flags.without(KeyFlags::NEWLY_INSERTED);
+            }
+        }
         match cell.values.last_mut() {
             Some((number, old))
                 if *number >= barrier && !old.is_empty() && old.len() == value.len() =>
@@ -97,6 +106,23 @@ impl Model {
             if values.is_empty() && !cell.values.is_empty() {
                 cell.flags = cell.flags.persistent();
                 cell.present = !cell.flags.is_empty();
+            }
+            if let Some((number, value)) = values.last()
+                && cell.values.last() != values.last()
+            {
+                let saved = cell.replaced[number];
+                if value.is_empty() {
+                    let insert = [
+                        SetPresumeKeyNotExists,
+                        SetPreviousPresumeKeyNotExists,
+                        SetNewlyInserted,
+                    ];
+                    let of_insertion = KeyFlags::EMPTY.apply(&insert);
+                    cell.flags = cell.flags.without(of_insertion.without(saved));
+                }
+                let checks = KeyFlags::NEED_CONSTRAINT_CHECK_IN_PREWRITE;
+                let checks = checks.union(KeyFlags::PRESUME_NOT_EXISTS);
+                cell.flags = cell.flags.union(saved.intersection(checks));
             }
             cell.values = values;
         }

@@ -249,6 +249,7 @@ impl LockTable {
         if wanted.is_first && !has_locked_any {
             self.unset_primary();
         }
+        buffer.on_locked(locked.clone().map(|(key, _)| key));
 
         if let Some(statement) = &mut self.statement {
             if options.only_if_exists {
