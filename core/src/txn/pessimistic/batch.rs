@@ -555,11 +555,17 @@ impl Locking<'_> {
         conflict: Box<WriteConflict>,
         mut backoff: Option<BackoffKind>,
     ) -> Result<BatchRetry> {
-        attempts.write_conflicts += 1;
-        let mut progress = self.lock_call.progress.lock();
-        progress.newest_commit_ts = progress.newest_commit_ts.max(conflict.conflict_commit_ts);
-
         let wait = self.lock_call.wait;
+        if self.lock_call.wanted.options.has_read(&conflict) {
+            // The next request has the same timestamp. Requests after the end of the wait get no
+            // such conflict from TiKV, but the call must end with any store.
+            attempts.write_conflicts += u32::from(wait.is_over(call.now()));
+        } else {
+            attempts.write_conflicts += 1;
+            let mut progress = self.lock_call.progress.lock();
+            progress.newest_commit_ts = progress.newest_commit_ts.max(conflict.conflict_commit_ts);
+        }
+
         let cause = Error::WriteConflict(conflict);
         if wait.is_over(call.now()) && attempts.write_conflicts >= NEWER_VERSIONS_MAX {
             return Err(cause);

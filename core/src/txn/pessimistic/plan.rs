@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::base::{Error, Key, Result, Timestamp, Value, sorted_keys};
+use crate::base::{Error, Key, Result, Timestamp, Value, WriteConflict, sorted_keys};
 use crate::txn::buffer::KeyFlags;
 use crate::txn::key_error::lock_upgrade_error;
 
@@ -49,6 +49,13 @@ impl LockOptions {
     /// The timestamp at which the caller has read the keys, if newer commits matter to it.
     pub(super) fn read_at(&self) -> Option<Timestamp> {
         self.for_update_ts.or(self.read_ts)
+    }
+
+    /// Whether a conflict names no commit after [`read_at`](Self::read_at). TiKV wakes a waiter
+    /// with a conflict even if the holder has committed before that timestamp, or has rolled back.
+    pub(super) fn has_read(&self, conflict: &WriteConflict) -> bool {
+        self.read_at()
+            .is_some_and(|at| conflict.conflict_commit_ts <= at)
     }
 
     /// Whether a key with this result is locked.

@@ -43,7 +43,7 @@ impl LockedValue {
 /// The reason why keys could not be locked.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Blocker {
-    /// A version was committed after the request's `for_update_ts`.
+    /// A version was committed after the request's `for_update_ts`, or the awaited lock is gone.
     NewerVersion(Box<WriteConflict>),
     /// Other transactions hold locks.
     Locks {
@@ -89,8 +89,8 @@ fn judge_errors(
                 }
             }
             KeyFailure::Fatal(Error::WriteConflict(conflict))
-                if options.for_update_ts.is_none()
-                    && conflict.reason == ConflictReason::PessimisticRetry =>
+                if conflict.reason == ConflictReason::PessimisticRetry
+                    && (options.for_update_ts.is_none() || options.has_read(&conflict)) =>
             {
                 return Some(LockResponseVerdict::Blocked(Blocker::NewerVersion(
                     conflict,
@@ -182,11 +182,12 @@ mod tests {
         }
     }
 
-    fn conflict(reason: Reason) -> KeyError {
+    fn conflict(reason: Reason, conflict_commit_ts: u64) -> KeyError {
         KeyError {
             conflict: Some(kvrpcpb::WriteConflict {
                 key: "k".into(),
                 reason: reason.into(),
+                conflict_commit_ts,
                 ..Default::default()
             }),
             ..Default::default()
@@ -201,23 +202,24 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_version_is_locked_unless_the_caller_named_a_timestamp() {
-        let any = LockOptions::default();
-        let at = LockOptions {
-            for_update_ts: Some(5.into()),
-            ..any
-        };
-        let newer = || vec![conflict(Reason::PessimisticRetry)];
-        let retried = judged(newer(), &any);
-        assert!(
-            matches!(retried, Blocked(Blocker::NewerVersion(_))),
-            "{retried:?}"
-        );
-        for ended in [
-            judged(newer(), &at),
-            judged(vec![conflict(Reason::SelfRolledBack)], &any),
+    fn a_conflict_is_retried_unless_it_is_after_the_callers_timestamp() {
+        for (for_update_ts, reason, commit_ts, is_retried) in [
+            (None, Reason::PessimisticRetry, 6, true),
+            (None, Reason::SelfRolledBack, 0, false),
+            (Some(5), Reason::PessimisticRetry, 6, false),
+            (Some(5), Reason::PessimisticRetry, 5, true),
+            (Some(5), Reason::PessimisticRetry, 0, true),
+            (Some(5), Reason::SelfRolledBack, 0, false),
         ] {
-            assert!(matches!(ended, Fail(Error::WriteConflict(_))), "{ended:?}");
+            let options = LockOptions {
+                for_update_ts: for_update_ts.map(Timestamp::from_u64),
+                ..LockOptions::default()
+            };
+            match judged(vec![conflict(reason, commit_ts)], &options) {
+                Blocked(Blocker::NewerVersion(_)) if is_retried => {}
+                Fail(Error::WriteConflict(_)) if !is_retried => {}
+                other => panic!("{for_update_ts:?} {reason:?} {commit_ts}: {other:?}"),
+            }
         }
     }
 

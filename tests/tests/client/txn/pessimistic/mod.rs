@@ -3,6 +3,7 @@
 mod blocked_scans;
 mod dropped_statements;
 mod fair_locking;
+mod fixed_timestamps;
 mod in_flight;
 mod joined_calls;
 mod late_requests;
