@@ -16,9 +16,12 @@ impl Transaction {
     /// Call it after the last write: from now on, writes, lock calls and
     /// [`rollback_to`](Self::rollback_to) fail as [invalid](Error::InvalidArgument). Plain reads,
     /// the commit and a rollback still work, and another call returns the same token. If the
-    /// primary key changes all the same, through a running lock call, the buffer's flags or a
-    /// write filter, the commit fails as invalid. A pessimistic transaction that has written keys
-    /// without locking them commits in two phases.
+    /// primary key changes all the same, through a lock call that is still awaited, the buffer's
+    /// flags or a write filter, the commit fails as invalid.
+    ///
+    /// Dropped lock calls and statements need not have ended. If a pessimistic transaction has no
+    /// other locks, it gives up theirs, and commits as one without locks. If it has locks, and has
+    /// written other keys without locking them, it commits in two phases.
     ///
     /// ```
     /// # fn save(_: String) {}
@@ -63,7 +66,9 @@ impl Transaction {
             return Ok(token.as_deref().cloned());
         }
 
-        let mut primary = self.primary_lock();
+        let locks = self.inner.written.locks();
+        let abandoned = locks.filter(|locks| locks.is_primary_abandoned());
+        let mut primary = self.primary_lock().filter(|_| abandoned.is_none());
         if primary.is_none() {
             buffer.seal();
             let mutations = Mutations::collect_filtered(&buffer, false, filter.as_ref())?;
@@ -73,6 +78,10 @@ impl Transaction {
             self.check_writable()?;
         }
 
+        // Under the buffer's lock, so that no call records a lock after the choice above.
+        if let Some(locks) = abandoned {
+            locks.refuse_locks();
+        }
         buffer.freeze();
         let token =
             primary.map(|key| token_of(&self.inner.shared.cluster, self.inner.start_ts, &key));

@@ -139,6 +139,10 @@ impl LockCall {
 }
 
 impl RunningCall for LockCall {
+    fn is_awaited(&self) -> bool {
+        matches!(*self.task.lock(), LockTask::Awaited)
+    }
+
     fn give_up(&self) -> Vec<Key> {
         self.abandon();
         let progress = self.progress.lock();

@@ -55,6 +55,9 @@ pub(crate) struct TxnLocks {
 
 /// The control that later calls have over a lock call that runs in a task.
 pub(super) trait RunningCall: Send + Sync {
+    /// Whether its caller still waits for it.
+    fn is_awaited(&self) -> bool;
+
     /// Treats the call as dropped. Returns the keys that it has locked so far.
     fn give_up(&self) -> Vec<Key>;
 
@@ -108,6 +111,22 @@ impl TxnLocks {
 
     pub(crate) fn primary(&self) -> Option<Key> {
         self.table().primary().cloned()
+    }
+
+    /// Whether the primary is only held or requested for dropped calls and statements. Nobody
+    /// relies on those locks, and they may be about to be released.
+    pub(crate) fn is_primary_abandoned(&self) -> bool {
+        let is_provisional = {
+            let table = self.table();
+            table.primary().is_some() && !table.keeps_primary()
+        };
+        is_provisional && !self.running_calls().iter().any(|call| call.is_awaited())
+    }
+
+    /// Makes all lock calls that end from now on fail, and release their locks. With an
+    /// [abandoned](Self::is_primary_abandoned) primary, the commit then has no locks.
+    pub(crate) fn refuse_locks(&self) {
+        self.table().refuses_locks = true;
     }
 
     /// Flags all locks in the transaction's `buffer`, even those that the application has erased.

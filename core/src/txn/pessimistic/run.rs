@@ -18,6 +18,7 @@ use crate::dispatch::{Failed, FanOutPolicy, fan_out, key_of, presplit};
 use crate::driver::Io;
 use crate::plant;
 use crate::replica::Isolation;
+use crate::txn::buffer::MemBuffer;
 use crate::txn::snapshot::{ReadValue, SnapshotReader, ValueRequest};
 use crate::txn::unattended;
 
@@ -49,15 +50,25 @@ impl LockCall {
         };
 
         self.roll_back_late_requests(io);
-        let Err(failed) = locked else {
-            let wanted = &self.wanted;
-            locks.with(|table, buffer| table.on_locked(buffer, wanted, &self.progress.lock()));
+        let Err(failed) = locked.and_then(|()| self.record_locks()) else {
             return Ok(());
         };
         self.roll_back_sent_keys(io, failed.may_be_applied);
         // A removal only begins with a permit, so the permit is released after the call above.
         drop(permit);
         Err(failed.error)
+    }
+
+    /// Records the locks of a call whose requests have all succeeded, unless a commit token has
+    /// ruled them out.
+    fn record_locks(&self) -> Result<(), Failed> {
+        self.locks.with(|table, buffer| {
+            if table.refuses_locks {
+                return Err(possibly_applied(MemBuffer::frozen()));
+            }
+            table.on_locked(buffer, &self.wanted, &self.progress.lock());
+            Ok(())
+        })
     }
 
     /// Records the failure of the call, and starts to remove the locks that it may have taken.

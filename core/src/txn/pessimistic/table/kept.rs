@@ -45,6 +45,10 @@ impl KeptLocks {
         self.unindexed.push((key.len() as u32, lock));
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
     pub(super) fn flags<'a>(&'a mut self, buffer: &'a MemBuffer) -> LockFlags<'a> {
         let index = self.index_if_erased(buffer);
         LockFlags { buffer, index }

@@ -47,6 +47,8 @@ pub(super) struct LockTable {
     statement: Option<Statement>,
     /// Whether a call has sent requests. After a failure, its locks may still have to be removed.
     has_requested: bool,
+    /// Whether a commit token names another primary, so that no call may keep a lock any more.
+    pub(super) refuses_locks: bool,
     /// Whether a commit or a rollback has taken over.
     has_ended: bool,
     pub(super) is_rolled_back: bool,
@@ -105,6 +107,13 @@ impl LockTable {
     pub(super) fn has_locks(&self) -> bool {
         // Between two attempts of a statement there is no primary.
         self.primary.is_some() || self.statement_keys().next().is_some()
+    }
+
+    /// Whether the primary stays locked until the transaction ends. Otherwise the call that has
+    /// chosen it may still fail, or the statement may release it.
+    pub(super) fn keeps_primary(&self) -> bool {
+        let of_statement = self.primary().and_then(|key| self.of_attempt(key, true));
+        !self.kept.is_empty() || of_statement.is_some_and(|held| held.is_permanent)
     }
 
     /// Whether lock calls may run together: the primary is locked, and no statement may release it.
