@@ -129,6 +129,8 @@ planted_bugs! {
     InsertAsPut = "insert-as-put",
     /// Omits deletions from a commit.
     OmitDeletes = "omit-deletes",
+    /// Requests a pessimistic lock again after a reset of the buffer, which hides its loss.
+    LockAgainAfterReset = "lock-again-after-reset",
     /// Omits from a commit the keys that were locked but not written.
     OmitLockedKeys = "omit-locked-keys",
     /// Ignores, in reads, the locks of transactions that are about to commit.

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use crate::base::Key;
+use crate::plant;
 use crate::txn::buffer::{KeyFlags, MemBuffer};
 
 /// The permanent locks of one transaction.
@@ -98,7 +99,7 @@ impl KeptLocks {
 impl LockFlags<'_> {
     pub(super) fn of(&self, key: &Key) -> KeyFlags {
         let flags = self.buffer.flags(key).unwrap_or_default();
-        match self.index.get(key) {
+        match plant!(LockAgainAfterReset => None, else self.index.get(key)) {
             Some(lock) if !flags.is_locked() => *lock,
             _ => flags,
         }
