@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use futures_util::future::{Either, select};
 
-use super::CallOptions;
 use crate::base::{Gauge, Instant, Mutex, Why, boxed};
 use crate::driver::Io;
 
@@ -77,26 +76,28 @@ impl SharedDeadline {
     }
 }
 
-impl CallOptions {
-    /// Runs the `work` of a task that keeps locks alive. If the transaction is an attempt of
-    /// `transact`, also ends it at the deadline of that call, whose future may not be polled then.
-    pub(crate) async fn with_expiry<F: Future>(&self, io: &Io<'_>, work: Pin<&mut F>) -> F::Output {
-        let Some(deadline) = &self.transact else {
-            return work.await;
-        };
-        let expiry = boxed(async {
-            let at = deadline.until + EXPIRY_DELAY;
-            io.sleep_until(at, Why::CallerDeadline).await;
-            // A closed driver ends the sleep early.
-            if io.now() >= at {
-                deadline.expire();
-            }
-            // A commit that has begun goes on, and needs the work.
-            pending::<Infallible>().await
-        });
-        match select(work, expiry).await {
-            Either::Left((output, _)) => output,
-            Either::Right((never, _)) => match never {},
+/// Runs the `work` of a task that keeps locks alive. If the transaction is an attempt of `transact`
+/// with a `deadline`, also ends it then, since the future of that call may not be polled.
+pub(crate) async fn with_expiry<F: Future>(
+    io: &Io<'_>,
+    deadline: Option<&SharedDeadline>,
+    work: Pin<&mut F>,
+) -> F::Output {
+    let Some(deadline) = deadline else {
+        return work.await;
+    };
+    let expiry = boxed(async {
+        let at = deadline.until + EXPIRY_DELAY;
+        io.sleep_until(at, Why::CallerDeadline).await;
+        // A closed driver ends the sleep early.
+        if io.now() >= at {
+            deadline.expire();
         }
+        // A commit that has begun goes on, and needs the work.
+        pending::<Infallible>().await
+    });
+    match select(work, expiry).await {
+        Either::Left((output, _)) => output,
+        Either::Right((never, _)) => match never {},
     }
 }

@@ -17,7 +17,7 @@ use crate::base::{
     Counted, Error, Instant, Key, KeyRange, Mutex, Result, Timestamp, TxnConfig, Why, boxed,
     sorted_keys,
 };
-use crate::call::{Call, CallOptions};
+use crate::call::{Call, CallOptions, with_expiry};
 use crate::cluster::{BackgroundTask, Cluster, LookupKey};
 use crate::commit::Mutations;
 use crate::commit::flushed::{FlushedLocks, REQUEST_SOURCE};
@@ -682,7 +682,7 @@ impl RunningFlush {
             this.result = {
                 let flush = pin!(pipeline.flush(&io, &call_options, this.generation, &writes));
                 // The first flush takes locks before the heartbeats begin.
-                let flush = call_options.with_expiry(&io, flush);
+                let flush = with_expiry(&io, call_options.transact.as_deref(), flush);
                 let abandoned = pipeline.abandoned.wait();
                 let limited = unattended::limit_after(&io, &pipeline.cluster, abandoned, flush);
                 limited.await.and_then(|flush_result| flush_result)

@@ -13,7 +13,7 @@ use super::broadcast::broadcast;
 use super::ttl::millis;
 use crate::backoff::budget;
 use crate::base::{Error, Instant, Key, Result, Timestamp, Why, boxed};
-use crate::call::{Call, CallOptions};
+use crate::call::{Call, CallOptions, with_expiry};
 use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{RequestKind, SendOptions, send_to};
 use crate::driver::Io;
@@ -269,7 +269,7 @@ impl Heartbeats {
             };
             let beats = keep_alive(&call, &cluster, lock, due, abort_unless_needed, on_extended);
             let beats = pin!(beats);
-            let work = call_options.with_expiry(&io, beats);
+            let work = with_expiry(&io, call_options.transact.as_deref(), beats);
             if Abortable::new(work, registration).await.is_ok() {
                 task_state.is_lost.store(true, Ordering::Relaxed);
             }

@@ -48,12 +48,12 @@ struct StartedLockCall {
 
 /// The task of a call, which holds the permit.
 struct LockCallTask {
-    caller: LockCaller,
+    caller: AbandonOnDrop,
     task: Detached<Result<()>>,
 }
 
-/// The caller's reference to a call. Dropping it abandons the call.
-struct LockCaller(Arc<LockCall>);
+/// The caller's reference to a call, which abandons the call when it is dropped.
+struct AbandonOnDrop(Arc<LockCall>);
 
 impl QueuedLockCall {
     /// Waits for the permit, and passes it to the call's task.
@@ -90,7 +90,7 @@ impl LockCallTask {
         let locked = self.task.result(io).await?;
         locked?;
 
-        let LockCaller(lock_call) = &self.caller;
+        let AbandonOnDrop(lock_call) = &self.caller;
         let wanted = &lock_call.wanted;
         let results = lock_call.progress.lock().take_results(wanted);
         let conflicts = results.values().filter(|key| key.conflict_ts.is_some());
@@ -106,7 +106,7 @@ impl LockCallTask {
     }
 }
 
-impl Drop for LockCaller {
+impl Drop for AbandonOnDrop {
     fn drop(&mut self) {
         self.0.abandon();
     }
@@ -254,7 +254,7 @@ impl TxnLocks {
             result
         });
         Ok(LockCallTask {
-            caller: LockCaller(lock_call),
+            caller: AbandonOnDrop(lock_call),
             task,
         })
     }
