@@ -347,6 +347,8 @@ planted_bugs! {
     IgnoreFirstResponse = "ignore-first-response",
     /// Sends a raw write to the new leader while it is in flight at the former one.
     ResendRawWrites = "resend-raw-writes",
+    /// Waits for permits and latches in the caller's future, which may not be polled.
+    WaitInCaller = "wait-in-caller",
 }
 
 /// Whether this bug is enabled on the current thread.

@@ -12,6 +12,7 @@ use super::singleflight::Flight;
 use super::wait::AbortOnDrop;
 use crate::base::{Mutex, OnDrop, boxed, boxed_with};
 use crate::driver::Io;
+use crate::plant;
 
 /// Runs a part of the call of `io` that takes or holds something for which other calls wait.
 ///
@@ -41,6 +42,7 @@ where
 
 /// Lets a task poll `work`, and returns its output.
 async fn continue_in_task<T: Send + 'static>(io: &Io<'_>, work: BoxFuture<'static, T>) -> T {
+    plant!(WaitInCaller => work.await);
     // Only this future owns the work. The mutex is never contended: the caller uses it only after
     // the task has ended.
     let work = Arc::new(Mutex::new(work));
