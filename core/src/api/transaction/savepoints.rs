@@ -35,8 +35,8 @@ impl Transaction {
     }
 
     /// Undoes the writes since a savepoint, which stays valid like earlier ones. Keys stay locked,
-    /// the commit checks a restored write as it would have before, and a serializable transaction
-    /// still validates the reads since the savepoint.
+    /// a restored insertion is still checked (see [`FlagOp`](crate::txn::buffer::FlagOp)), and a
+    /// serializable transaction still validates the reads since the savepoint.
     ///
     /// # Errors
     ///

@@ -132,7 +132,11 @@ impl Pipeline {
                     progress.cache = ValueCache::default();
                     return Ok(());
                 }
-                None => break self.begin_flush(&mut progress, &mut buffer)?,
+                None => {
+                    let flush = self.begin_flush(&mut progress, &mut buffer)?;
+                    buffer.on_explicit_flush();
+                    break flush;
+                }
             }
         };
         flush.spawn(io, call_options.clone());

@@ -35,6 +35,8 @@ impl MemBuffer {
         if is_deletion && !old.contains(KeyFlags::NEWLY_INSERTED) {
             let slot = self.table.slot_mut(id);
             slot.set_flags(slot.flags().without(KeyFlags::NEWLY_INSERTED));
+            // A later write or `update_flags` can set the flag again.
+            slot.set_deleted_row(true);
         }
         if at < self.in_place_from() {
             self.replaced_flags.insert(at, old);

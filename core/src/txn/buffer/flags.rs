@@ -223,8 +223,8 @@ pub enum FlagOp {
     SetIgnoredIn2PC,
     /// The key may be read.
     SetReadable,
-    /// The transaction inserted the key, which had no stored value. A write that replaces a
-    /// deletion ignores this, since the deleted key may have one.
+    /// The transaction inserted the key, which had no stored value. This has no effect after a
+    /// deletion without it, since the deleted key may have one.
     SetNewlyInserted,
     /// Assert that the key exists.
     SetAssertExist,
@@ -238,8 +238,9 @@ pub enum FlagOp {
     ///
     /// With it, a write of a pessimistic transaction through its buffer needs no lock and sends no
     /// request. The commit fails if another transaction has written the key since this one began,
-    /// even if this one locks the key after the write. A key that was locked before the write is
-    /// protected by its lock instead.
+    /// even if this one locks the key later. Another transaction's failed commit of the key can
+    /// count as a write, too. A key that was locked before it first got this flag is protected by
+    /// its lock instead.
     ///
     /// Pass it with every such write. A write without it, such as
     /// [`Transaction::put`](crate::Transaction::put), clears the flag until that write is undone.

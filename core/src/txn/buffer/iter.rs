@@ -193,6 +193,11 @@ impl<'a> Entry<'a> {
         self.buffer.table.slot(self.id).flags()
     }
 
+    /// Whether an earlier write of the key has deleted a row that may be stored.
+    pub(crate) fn has_deleted_row(&self) -> bool {
+        self.buffer.table.slot(self.id).has_deleted_row()
+    }
+
     /// A handle of the key that outlives the borrow (client-go: `Handle`).
     pub fn handle(&self) -> Handle {
         Handle {

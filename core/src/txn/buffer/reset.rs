@@ -5,15 +5,19 @@
 //! differ, the buffer was cleared after one of them.
 
 use super::{KeyFlags, MemBuffer};
-use crate::base::{Error, Result};
+use crate::base::{Error, Result, Timestamp};
 
 /// The work of a transaction in TiKV that its buffer has witnessed. Empty in a new buffer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Witnessed {
     /// The pessimistic locks since a flag of one was last erased.
     pub(crate) locks: usize,
+    /// The start timestamp of the transaction that has taken those locks. A buffer can be moved.
+    pub(crate) lock_owner: Timestamp,
     /// The flushes begun.
     flushes: u64,
+    /// Whether the application has asked for the last of them.
+    is_flush_explicit: bool,
     /// Whether a commit has begun to wait for lock calls.
     has_commit: bool,
 }
@@ -27,20 +31,31 @@ impl MemBuffer {
     ///   them. But if it writes and locks nothing after the reset, its commit only releases them.
     /// - A pipelined transaction can't undo flushed writes. So if a flush has begun, even an
     ///   automatic one, its commit fails as [invalid](Error::InvalidArgument) and removes them.
+    ///   Only right after a call of `flush` is there nothing to clear, and the commit stores all.
     ///
-    /// It does nothing once the transaction has ended or is committing.
+    /// It does nothing once the transaction has ended or is committing, even if the buffer is then
+    /// taken out of it.
     pub fn reset(&mut self) {
         if self.is_closed {
             return;
         }
-        self.take_writes();
-        self.witnessed = Witnessed::default();
+        let old = self.take_writes();
+        let keeps_all_writes = old.is_empty() && self.witnessed.is_flush_explicit;
+        if !keeps_all_writes {
+            self.witnessed = Witnessed::default();
+        }
     }
 
     /// Takes out everything that was written, to be flushed.
     pub(crate) fn take_for_flush(&mut self) -> MemBuffer {
         self.witnessed.flushes += 1;
+        self.witnessed.is_flush_explicit = false;
         self.take_writes()
+    }
+
+    /// Notes that the flush which has just begun is one that the application has asked for.
+    pub(crate) fn on_explicit_flush(&mut self) {
+        self.witnessed.is_flush_explicit = true;
     }
 
     /// Checks that the buffer was not cleared after the first of its transaction's `flushes`.

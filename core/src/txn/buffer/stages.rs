@@ -258,6 +258,7 @@ impl MemBuffer {
                     without_value.push(record.entry);
                     let flags = slot.flags().persistent();
                     slot.set_flags(flags);
+                    slot.set_deleted_row(false);
                     if flags.is_empty() {
                         slot.kill();
                         self.len -= 1;

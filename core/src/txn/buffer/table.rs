@@ -36,7 +36,7 @@ pub(super) struct EntrySlot {
     /// The newest record of the key's values, or [`NO_RECORD`].
     pub(super) head: RecordIndex,
     key_len: u16,
-    /// The flags' bits, and [`DEAD`].
+    /// The flags' bits, [`DEAD`] and [`DELETED_ROW`].
     state: u16,
 }
 
@@ -112,7 +112,19 @@ impl EntrySlot {
 
     /// Sets the flags, and marks the entry as live.
     pub(super) fn set_flags(&mut self, flags: KeyFlags) {
-        self.state = flags.bits();
+        self.state = flags.bits() | (self.state & DELETED_ROW);
+    }
+
+    /// Whether an earlier write of the key has deleted a row that may be stored.
+    pub(super) fn has_deleted_row(&self) -> bool {
+        self.state & DELETED_ROW != 0
+    }
+
+    pub(super) fn set_deleted_row(&mut self, has_deleted_row: bool) {
+        self.state &= !DELETED_ROW;
+        if has_deleted_row {
+            self.state |= DELETED_ROW;
+        }
     }
 
     pub(super) fn kill(&mut self) {
@@ -121,5 +133,6 @@ impl EntrySlot {
     }
 }
 
-/// The bit of `state` that no flag has.
+// The bits of `state` that no flag has.
 const DEAD: u16 = 1 << 15;
+const DELETED_ROW: u16 = 1 << 14;

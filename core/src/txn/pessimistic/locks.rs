@@ -77,6 +77,7 @@ impl TxnLocks {
     ) -> Self {
         let mut table = LockTable::default();
         table.raise(start_ts);
+        table.kept.owner = start_ts;
         TxnLocks {
             services,
             buffer,

@@ -6,13 +6,15 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::Key;
+use crate::base::{Key, Timestamp};
 use crate::plant;
 use crate::txn::buffer::{KeyFlags, MemBuffer};
 
 /// The permanent locks of one transaction.
 #[derive(Default)]
 pub(in crate::txn::pessimistic) struct KeptLocks {
+    /// The start timestamp of the transaction.
+    pub(in crate::txn::pessimistic) owner: Timestamp,
     /// The number of locks added.
     count: usize,
     /// The keys of the locks that are not indexed, one after the other. Most transactions erase no
@@ -40,7 +42,8 @@ impl KeptLocks {
             lock = lock.union(KeyFlags::LOCKED_IN_SHARE_MODE);
         }
         buffer.set_lock(key, lock);
-        buffer.witnessed.locks += 1;
+        buffer.witnessed.locks = self.witnessed_by(buffer) + 1;
+        buffer.witnessed.lock_owner = self.owner;
         self.count += 1;
         self.key_bytes.extend_from_slice(key);
         self.unindexed.push((key.len() as u32, lock));
@@ -78,10 +81,19 @@ impl KeptLocks {
 
     /// Returns the index, which is complete if the buffer may lack the flags of a lock.
     fn index_if_erased(&mut self, buffer: &MemBuffer) -> &BTreeMap<Key, KeyFlags> {
-        if buffer.witnessed.locks != self.count {
+        if self.witnessed_by(buffer) != self.count {
             self.complete_index();
         }
         &self.index
+    }
+
+    /// The number of these locks whose flags the buffer is certain to have.
+    fn witnessed_by(&self, buffer: &MemBuffer) -> usize {
+        if buffer.witnessed.lock_owner == self.owner {
+            buffer.witnessed.locks
+        } else {
+            0
+        }
     }
 
     #[cold]
@@ -127,10 +139,19 @@ mod tests {
 
     #[test]
     fn a_lock_is_known_and_restored_however_its_flags_were_erased() {
-        let erasures: [fn(&mut MemBuffer); 4] = [
+        let erasures: [fn(&mut MemBuffer); 5] = [
             |_| {},
             MemBuffer::reset,
             |buffer| *buffer = MemBuffer::new(),
+            |buffer| {
+                // The buffer of another transaction, which has as many locks.
+                let mut other = KeptLocks {
+                    owner: 7.into(),
+                    ..KeptLocks::default()
+                };
+                *buffer = MemBuffer::new();
+                other.add(buffer, &Key::from("other"), true, false);
+            },
             |buffer| buffer.update_flags(b"a", &[FlagOp::DelKeyLocked]).unwrap(),
         ];
         let keys = ["a", "bb", "c"].map(Key::from);

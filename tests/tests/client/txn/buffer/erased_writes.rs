@@ -129,3 +129,22 @@ fn a_reset_after_the_commit_leaves_the_writes_readable_and_the_buffer_closed() {
         Ok(())
     });
 }
+
+#[test]
+fn a_reset_after_an_explicit_flush_fails_the_commit_only_if_it_clears_a_write() {
+    for writes_again in [false, true] {
+        calm(&[]).run(async |sim| {
+            let client = sim.client().await?;
+            let txn = client.begin_with(TransactionOptions::pipelined()).await?;
+            txn.put("a", "1").await?;
+            txn.flush().await?;
+            if writes_again {
+                txn.put("b", "1").await?;
+            }
+            reset(&txn);
+            assert_eq!(txn.commit().await.is_err(), writes_again);
+            assert_eq!(client.get("a").await?.is_none(), writes_again);
+            Ok(())
+        });
+    }
+}
