@@ -227,13 +227,8 @@ impl Raw<'_> {
             ..Default::default()
         };
         let options = self.write_options();
-        let sending = pin!(send_to(
-            self.cluster,
-            call,
-            LookupKey::At(key),
-            &options,
-            request
-        ));
+        let lookup = LookupKey::At(key);
+        let sending = pin!(send_to(self.cluster, call, lookup, &options, request));
         let sent = counted_until_woken(queued, sending).await;
         self.put_result(sent.map(|(_, response)| response))
     }
@@ -253,13 +248,8 @@ impl Raw<'_> {
             ..Default::default()
         };
         let options = self.write_options();
-        let sending = pin!(send_to(
-            self.cluster,
-            call,
-            LookupKey::At(key),
-            &options,
-            request
-        ));
+        let lookup = LookupKey::At(key);
+        let sending = pin!(send_to(self.cluster, call, lookup, &options, request));
         let sent = counted_until_woken(queued, sending).await;
         let (_, response) = sent.map_err(|failed| self.write_failed(failed))?;
         refused(&response.error)
@@ -362,13 +352,8 @@ impl Raw<'_> {
             ..Default::default()
         };
         let options = self.write_options();
-        let sending = pin!(send_to(
-            self.cluster,
-            call,
-            LookupKey::At(key),
-            &options,
-            request
-        ));
+        let lookup = LookupKey::At(key);
+        let sending = pin!(send_to(self.cluster, call, lookup, &options, request));
         let sent = counted_until_woken(queued, sending).await;
         let (_, response) = sent.map_err(|failed| self.write_failed(failed))?;
         refused(&response.error)?;

@@ -12,6 +12,7 @@ use crate::telemetry::metrics::{CallResult, ResultCell};
 pub(crate) struct CallErrors {
     retryable: OnceLock<Error>,
     is_in_outage: AtomicBool,
+    is_last_temporary: AtomicBool,
     last: ResultCell,
 }
 
@@ -23,8 +24,10 @@ impl CallErrors {
         if let Some(error) = error.filter(|error| is_retryable && error.is_retryable()) {
             let _ = self.retryable.set(error.clone());
         }
-        let is_outage =
-            error.is_some_and(|it| it.is_temporary() && !matches!(it, Error::Locked(_)));
+        let is_temporary = error.is_some_and(Error::is_temporary);
+        let is_outage = is_temporary && !matches!(error, Some(Error::Locked(_)));
+        self.is_last_temporary
+            .store(is_temporary, Ordering::Relaxed);
         self.is_in_outage.store(is_outage, Ordering::Relaxed);
         self.last.set(error.map_or(CallResult::Ok, CallResult::of));
     }
@@ -41,6 +44,11 @@ impl CallErrors {
             CallResult::Ok | CallResult::Dropped => CallResult::Invalid,
             failed => failed,
         }
+    }
+
+    /// Whether the last call failed with a temporary error.
+    pub(super) fn is_last_temporary(&self) -> bool {
+        self.is_last_temporary.load(Ordering::Relaxed)
     }
 
     /// Whether the last call failed with a temporary error, other than at a lock.

@@ -135,6 +135,12 @@ impl CallOptions {
         ends.chain(transact_end).min()
     }
 
+    /// Whether these are the options of a `transact` call whose deadline [has ended its
+    /// attempt](SharedDeadline::has_expired).
+    pub(crate) fn has_transact_expired(&self) -> bool {
+        self.transact.as_ref().is_some_and(|it| it.has_expired())
+    }
+
     /// The deadline of a wait for other work that a call begins now.
     pub(crate) fn wait_deadline(&self, io: &Io<'_>) -> Option<Instant> {
         let limit = self.retry_timeout.map(|limit| io.now() + limit);

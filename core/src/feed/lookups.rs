@@ -224,8 +224,8 @@ impl FeedLookups {
                 Err(error) => Err(error),
             };
             let leader = match result {
-                // Other calls fail at once during a flashback, and at `stores.max_in_flight`. A feed
-                // waits for the end of both.
+                // Other calls fail at once during a flashback, and at `stores.max_in_flight`. A
+                // feed waits for the end of both.
                 Err(error @ (Error::Region(_) | Error::TooManyRequests { .. })) => {
                     call.back_off(BackoffKind::RegionScheduling, error).await?;
                     continue;

@@ -75,6 +75,12 @@ impl QueuePermit {
         &self.key
     }
 
+    /// Whether the queue has other permits than this one.
+    pub(crate) fn has_waiters(&self) -> bool {
+        let queues = self.key_queues.lock();
+        queues.get(&self.key).is_some_and(|queue| queue.len() > 1)
+    }
+
     /// Waits until this permit is at the head of its queue.
     pub(crate) async fn wait(&self) {
         poll_fn(|cx| {

@@ -32,7 +32,7 @@ pub(crate) use attached::attached;
 pub(crate) use byte_limit::{ByteLimit, BytePermit};
 pub(crate) use concurrent::{Unordered, join_all, try_join_all, unordered};
 pub(crate) use key_queue::{KeyQueues, QueuePermit};
-pub(crate) use polls::{POLL_WAIT, PollWatch, watched};
+pub(crate) use polls::{POLL_WAIT, PollCheck, poll_checked};
 pub(crate) use shared_load::{Loads, grace_period};
 pub(crate) use singleflight::{CompletionGuard, Dropped, Flight, Flights};
 pub(crate) use until_woken::counted_until_woken;

@@ -17,9 +17,9 @@ use crate::txn::gc::barriers::renewal_interval;
 
 /// The delay after a failed renewal.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// The time for which a new barrier waits for its caller. The renewals of its name wait meanwhile,
-/// so this is below their shortest interval.
-const OFFER_TIME: Duration = Duration::from_millis(250);
+/// The longest time for which other requests of its name wait for the caller of a new barrier. It
+/// is below the shortest interval of renewals.
+const OFFER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A GC barrier, which protects the versions that a long-lived snapshot needs, such as that of a
 /// backup. From [`Gc::barrier`](super::Gc::barrier). (client-go: `SetGCBarrier`)
@@ -87,7 +87,10 @@ impl Barrier {
     ) -> Result<Self> {
         let permit = loop {
             let pending = PendingBarrier::set(gc.clone(), name.to_owned(), at, ttl);
-            let offer = attached(io, async move |io| pending.await.map(|it| it.offer(&io))).await?;
+            let offer = attached(io, async move |io| {
+                pending.await.map(|it| it.offer(&io, ttl))
+            })
+            .await?;
             // The offer has expired if this future was not polled for a while.
             let pending = offer.lock().take();
             if let Some(pending) = pending {
@@ -184,15 +187,24 @@ impl PendingBarrier {
         Ok(PendingBarrier { restore, permit })
     }
 
-    /// Returns a slot from which the caller can take the barrier for [`OFFER_TIME`].
-    fn offer(self, io: &Io<'_>) -> Arc<Mutex<Option<Self>>> {
+    /// Returns a slot from which the caller can take the barrier. The offer expires once another
+    /// request for the name waits, or the barrier is due for a renewal.
+    fn offer(self, io: &Io<'_>, ttl: Duration) -> Arc<Mutex<Option<Self>>> {
         let offer = Arc::new(Mutex::new(Some(self)));
-        let of_timer = Arc::downgrade(&offer);
+        let of_task = Arc::downgrade(&offer);
+        let renewal_at = io.now() + renewal_interval(ttl);
         io.spawn("set_gc_barrier", move |io| async move {
             // A closed driver ends the sleep early. It renews no barrier, so the offer can stay.
-            let slept = sleep(&io, OFFER_TIME, Why::Application).await;
-            if let Some(offer) = of_timer.upgrade().filter(|_| slept.is_ok()) {
-                let _expired = offer.lock().take();
+            while sleep(&io, OFFER_CHECK_INTERVAL, Why::Application)
+                .await
+                .is_ok()
+                && let Some(offer) = of_task.upgrade()
+            {
+                let is_due = io.now() >= renewal_at;
+                let expired = offer.lock().take_if(|it| is_due || it.permit.has_waiters());
+                if expired.is_some() {
+                    return;
+                }
             }
         });
         offer

@@ -186,9 +186,9 @@ impl LockKeys {
     /// read at this timestamp. By default the newest version is locked, regardless of its
     /// timestamp. (client-go: `ForUpdateTS`)
     ///
-    /// The call waits for a lock holder as usual, and a holder that rolls back is no conflict. But
-    /// TiKV also counts a commit that has only locked the key as a write, and in rare cases a
-    /// commit that has failed.
+    /// The call waits for a lock holder as usual. There is no conflict if the holder rolls back.
+    /// TiKV does report one if the holder commits without writing the key, and in rare cases if its
+    /// commit has failed.
     ///
     /// Keys that the transaction has already locked are not checked, so call this before writing
     /// them. With fair locking, [`max_conflict_ts`](LockedKeys::max_conflict_ts) reports the

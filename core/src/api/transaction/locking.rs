@@ -89,6 +89,10 @@ impl TxnCall<'_> {
             Some(deadline) => boxed(self.lock_first(locks, keys, options, deadline)).await,
             None => locks.lock(self.io, &self.options, keys, options).await,
         };
+        // A call that has timed out with its `transact` keeps its error, however late it is polled.
+        if locked.as_ref().is_err_and(Error::is_temporary) && self.options.has_transact_expired() {
+            return locked;
+        }
         // If the transaction has ended meanwhile, the call fails with `TransactionEnded`. The
         // exception is a call that succeeded before a commit: the commit has waited for the call,
         // and includes the call's locks.

@@ -29,7 +29,7 @@ use crate::commit::CommitInput;
 use crate::dispatch::ClientHandle;
 use crate::driver::Io;
 use crate::plant;
-use crate::task::{AbortOnDrop, POLL_WAIT, PollWatch, sleep, until};
+use crate::task::{AbortOnDrop, POLL_WAIT, PollCheck, sleep, until};
 use crate::txn::contention::tuning::{
     FIRST_LOCK_CHECK, LOCK_TTL, LOCKED_VALUES_MAX, RENEWAL_INTERVAL,
 };
@@ -56,7 +56,7 @@ pub(crate) struct LockLimits {
     /// All locks [expire](Reservation::has_expired) this long after the first is taken.
     pub(crate) hold: Duration,
     /// They expire sooner if the call is not polled.
-    pub(crate) polls: Arc<PollWatch>,
+    pub(crate) polls: Arc<PollCheck>,
     /// For a call with a timeout, the time from which another transaction's lock is a conflict.
     pub(crate) end_of_wait: Option<Instant>,
     /// The lock of any other transaction is an error once it has blocked the key for the hold.
@@ -156,7 +156,7 @@ impl Reservation {
         Ok(())
     }
 
-    /// Starts the task that removes the locks at the end of their hold, or if the call stalls.
+    /// Starts the task that removes the locks at the end of their hold, or at a missed poll.
     fn spawn_expiry(&self, io: &Io<'_>) -> AbortOnDrop {
         let holder = self.holder.clone();
         let hold = self.limits.hold;
@@ -380,7 +380,7 @@ async fn wait_for_expiry(
     io: &Io<'_>,
     holder: &Transaction,
     hold: Duration,
-    polls: &PollWatch,
+    polls: &PollCheck,
 ) -> Result<()> {
     while holder.key_count() == 0 {
         sleep(io, RENEWAL_INTERVAL, Why::Application).await?;
@@ -394,9 +394,9 @@ async fn wait_for_expiry(
             return Ok(());
         }
         let mut woken = Vec::new();
-        let is_stalled = polls.check(io.now(), &mut woken);
+        let has_missed_poll = polls.check(io.now(), &mut woken);
         woken.into_iter().for_each(Waker::wake);
-        if is_stalled {
+        if has_missed_poll {
             return Ok(());
         }
     }

@@ -19,9 +19,10 @@ impl Transaction {
     /// primary key changes all the same, through a lock call that is still awaited, the buffer's
     /// flags or a write filter, the commit fails as invalid.
     ///
-    /// Dropped lock calls and statements need not have ended. If a pessimistic transaction has no
-    /// other locks, it gives up theirs, and commits as one without locks. If it has locks, and has
-    /// written other keys without locking them, it commits in two phases.
+    /// You can take the token while a dropped lock call or statement is still running. If the
+    /// transaction has no other locks, it releases the locks of that call or statement, and commits
+    /// without locks. A pessimistic transaction that has locks, and has written other keys without
+    /// locking them, commits in two phases.
     ///
     /// ```
     /// # fn save(_: String) {}

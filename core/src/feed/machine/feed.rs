@@ -195,7 +195,8 @@ impl FeedMachine {
         }
         let since = *self.failing_since.get_or_insert(self.now);
         let waited = match &error {
-            Error::Unavailable(failure) => failure.waited,
+            // The budget of a piece also counts backoffs that have not ended.
+            Error::Unavailable(failure) => failure.waited.min(self.now.since(self.advanced_at)),
             _ => Duration::ZERO,
         };
         let budget = Duration::from_millis(budget::READ_MS.into()) * self.backoff_weight.get();

@@ -7,7 +7,7 @@
 use super::{KeyFlags, MemBuffer};
 use crate::base::{Error, Result, Timestamp};
 
-/// The work of a transaction in TiKV that its buffer has witnessed. Empty in a new buffer.
+/// The counts of a transaction's locks and flushes, as recorded in its buffer. Empty in a new one.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Witnessed {
     /// The pessimistic locks since a flag of one was last erased.

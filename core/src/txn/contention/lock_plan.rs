@@ -70,8 +70,8 @@ impl AwaitedHolders {
     }
 }
 
-/// Whether a lock holder is stuck that has committed nothing for `idle`, while a call with this
-/// `hold` has waited.
+/// Whether a lock holder counts as stuck after `idle` without a commit. `hold` is that of the
+/// waiting call.
 pub(crate) fn is_stall(idle: Duration, hold: Duration) -> bool {
     idle >= hold / STALL_DIVISOR * (STALL_DIVISOR - 1)
 }

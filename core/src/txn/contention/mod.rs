@@ -31,7 +31,7 @@
 //! | `lock_plan` | the order in which an attempt locks its keys, and the holders that it waits for |
 //!
 //! A call that is not polled loses its turn and its locks long before the end of its hold: see
-//! [`PollWatch`](crate::task::PollWatch). It waits again if it is polled later.
+//! [`PollCheck`](crate::task::PollCheck). It waits again if it is polled later.
 //!
 //! Only `turns` waits or reads the clock. `api::transact::attempts` carries out the machine's
 //! steps, and `api::transaction::reservation` holds the locks.

@@ -5,7 +5,7 @@ use std::pin::pin;
 use super::{TxnAttempts, unexpected};
 use crate::api::transaction::{LockLimits, Reservation, Transaction};
 use crate::base::{BackoffKind, Result, Timestamp, Why, boxed};
-use crate::task::{until, watched};
+use crate::task::{poll_checked, until};
 use crate::txn::contention::{
     AttemptEvent, AttemptLoss, AttemptStart, AttemptStep, GrantedLocks, Lane, Position, Retry,
     TurnAction,
@@ -27,8 +27,9 @@ impl TxnAttempts<'_> {
         &mut self,
         retry: Retry,
     ) -> Result<Transaction> {
-        let polls = self.turns.watch().clone();
-        watched(Some(&polls), pin!(self.prepare_next(retry))).await
+        let polls = self.turns.poll_check().clone();
+        polls.extend_after_miss();
+        poll_checked(Some(&polls), pin!(self.prepare_next(retry))).await
     }
 
     async fn prepare_next(&mut self, retry: Retry) -> Result<Transaction> {
@@ -140,7 +141,7 @@ impl TxnAttempts<'_> {
             hold: self.machine.retries().hold(Lane::Exclusive),
             end_of_wait: self.schedule().end_of_lock_wait(),
             holders: self.machine.awaited_holders(),
-            polls: self.turns.watch().clone(),
+            polls: self.turns.poll_check().clone(),
         };
         let reservation = self.reservation.insert(Box::new(Reservation::new(
             &self.client.handle,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::base::{Error, Instant, Result};
 use crate::driver::Io;
-use crate::task::PollWatch;
+use crate::task::PollCheck;
 use crate::txn::contention::{
     AttemptMachine, Claim, HeldPosition, KeyTurn, KeyTurns, Lane, LockPlan, Position, Rejoin,
     Retries, TurnKeys,
@@ -21,7 +21,7 @@ pub(super) struct CallTurns<'a> {
     /// Its position in the lane of lock requests.
     lock_turn: Option<KeyTurn<'a>>,
     /// Created when the call first needs it.
-    polls: Option<Arc<PollWatch>>,
+    polls: Option<Arc<PollCheck>>,
 }
 
 impl<'a> CallTurns<'a> {
@@ -35,13 +35,13 @@ impl<'a> CallTurns<'a> {
         }
     }
 
-    /// The watch by which the call loses its turns and its locks if it is not polled.
-    pub(super) fn watch(&mut self) -> &Arc<PollWatch> {
+    /// The check by which the call loses its turns and its locks if it is not polled.
+    pub(super) fn poll_check(&mut self) -> &Arc<PollCheck> {
         self.polls.get_or_insert_default()
     }
 
-    /// The [watch](Self::watch), if the call has needed it.
-    pub(super) fn polls(&self) -> Option<&PollWatch> {
+    /// The [check](Self::poll_check), if the call has needed it.
+    pub(super) fn existing_poll_check(&self) -> Option<&PollCheck> {
         self.polls.as_deref()
     }
 
@@ -124,8 +124,8 @@ impl<'a> CallTurns<'a> {
         KeyTurn::keep_until(self.io, &turns, first, locked).await?;
         // The wait may have been long, so the hold of the turn starts again with the locks.
         self.take_exclusive_turn(machine);
-        // A turn that the call has lost by its own stall says nothing about the previous holder.
-        if self.watch().take_stall() {
+        // A turn that the call has lost by a missed poll says nothing about the previous holder.
+        if self.poll_check().extend_after_miss() {
             return Ok(Position::InTurn);
         }
         let lock_turn = self.lock_turn.as_ref();
@@ -212,7 +212,7 @@ impl<'a> CallTurns<'a> {
             keys,
             rank: retries.schedule().rank(now),
             hold: retries.hold(lane),
-            polls: self.watch().clone(),
+            polls: self.poll_check().clone(),
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::api::transaction::{Contention, Mode, Transaction};
 use crate::base::{Committed, Error, Instant, Key, Result, Why, boxed};
 use crate::commit::Purpose;
 use crate::plant;
-use crate::task::{sleep, watched};
+use crate::task::{poll_checked, sleep};
 use crate::txn::contention::{
     AttemptEvent, AttemptLoss, AttemptStep, AttemptWrites, BusyClaim, CommitLocks, Lane,
     LossReason, LostAttempt, PreparedAttempt, TurnClaim, TurnKeys, key_of_range,
@@ -47,7 +47,21 @@ impl TxnAttempts<'_> {
         &mut self,
         txn: &Transaction,
     ) -> Result<AttemptEnd> {
-        let event = match watched(self.polls(), boxed(roll_back(txn, self.io.now()))).await? {
+        // The closure may have failed only because its transaction has ended. Its error is useful
+        // if it comes from a call that has timed out, and so names the cause.
+        if self.has_expired() {
+            txn.abandon();
+            if txn.errors().is_last_temporary() {
+                return Ok(AttemptEnd::Finished(Committed::default()));
+            }
+            return Err(Error::TransactionEnded);
+        }
+        let event = match poll_checked(
+            self.existing_poll_check(),
+            boxed(roll_back(txn, self.io.now())),
+        )
+        .await?
+        {
             Some(cause) => AttemptEvent::Lost(self.lose(txn, AttemptLoss::of_error(cause))),
             None => AttemptEvent::NothingWritten,
         };
@@ -62,7 +76,7 @@ impl TxnAttempts<'_> {
                 AttemptStep::TryTurn(claim) => self.try_turn(txn, claim),
                 AttemptStep::Commit(locks) => {
                     let commit = txn.end(Purpose::Commit, None, self.contention(locks));
-                    match watched(self.polls(), commit).await {
+                    match poll_checked(self.existing_poll_check(), commit).await {
                         Ok(ended) => {
                             committed = ended;
                             self.after_commit(committed)

@@ -26,7 +26,7 @@ use crate::api::transaction_client::TransactionClient;
 use crate::base::{Committed, DeadlineExceeded, Error, Instant, KeyRange, Result, Timestamp, Why};
 use crate::call::CallOptions;
 use crate::driver::Io;
-use crate::task::{PollWatch, until};
+use crate::task::{PollCheck, until};
 use crate::txn::contention::tuning::TURN_KEYS_MAX;
 use crate::txn::contention::{
     AttemptEvent, AttemptMachine, AttemptStep, CallKind, Retry, Schedule,
@@ -112,18 +112,16 @@ impl<'a> TxnAttempts<'a> {
         }
     }
 
-    /// The watch of the call, from the time at which it first joins a queue.
-    pub(super) fn polls(&self) -> Option<&PollWatch> {
-        self.turns.polls()
+    /// The check of the call's polls, from the time at which it first joins a queue.
+    pub(super) fn existing_poll_check(&self) -> Option<&PollCheck> {
+        self.turns.existing_poll_check()
     }
 
     /// Completes the error that ends the call. A timeout without a cause gets the first of these
     /// that exists: the cause of the last call that has failed in the same queue, the error of an
     /// unreachable store that has one of the call's keys, or the call's last conflict.
     pub(super) fn explain(&self, mut error: Error) -> Error {
-        // A task can end the transaction between the end of the closure and the commit.
-        let deadline = self.client.handle.call_options.transact.as_ref();
-        if error == Error::TransactionEnded && deadline.is_some_and(|it| it.has_expired()) {
+        if error == Error::TransactionEnded && self.has_expired() {
             let exceeded = DeadlineExceeded::new(Why::Application, 0, None);
             error = Error::DeadlineExceeded(Box::new(exceeded));
         }
@@ -143,6 +141,11 @@ impl<'a> TxnAttempts<'a> {
             _ => {}
         }
         self.conflicts.add_to_timeout(error)
+    }
+
+    /// Whether a task may have ended the attempt at the deadline, while the call was not polled.
+    fn has_expired(&self) -> bool {
+        self.client.handle.call_options.has_transact_expired()
     }
 
     /// The error of an unreachable store that has one of its keys.

@@ -20,7 +20,7 @@ use smallvec::SmallVec;
 use super::tuning::{OVERTAKEN_MAX, PRIORITY_TIME, SHARED_WAIT_DIVISOR};
 use crate::base::invariants::CheckInterval;
 use crate::base::{Error, Instant, Key, sorted_keys};
-use crate::task::PollWatch;
+use crate::task::PollCheck;
 
 /// The distinct keys of a turn.
 pub(crate) type TurnKeys = SmallVec<[Key; 1]>;
@@ -42,7 +42,7 @@ pub(crate) struct Claim {
     /// The longest time for which its turn makes others wait.
     pub(crate) hold: Duration,
     /// The turn ends sooner if the call is not polled.
-    pub(crate) polls: Arc<PollWatch>,
+    pub(crate) polls: Arc<PollCheck>,
 }
 
 /// The state of a call that has entered a queue.
@@ -109,7 +109,7 @@ struct Holder {
     began: Instant,
     /// The end of its hold.
     limit: Instant,
-    polls: Arc<PollWatch>,
+    polls: Arc<PollCheck>,
 }
 
 impl TurnQueues {
@@ -289,20 +289,20 @@ impl TurnQueues {
     }
 
     /// Checks whether the calls that others wait for are polled, and ends the turns of those that
-    /// are [stalled](PollWatch::check).
+    /// have [missed a poll](PollCheck::check).
     pub(super) fn check_polls(&mut self, now: Instant) {
         let awaited = self.queues.iter().filter(|(_, it)| !it.waiting.is_empty());
         // Sorted, since the order decides which call with several keys goes first.
         let keys = sorted_keys(awaited.map(|(key, _)| key.clone()).collect());
         for key in &keys {
-            let mut has_stall = false;
-            while self.remove_stalled(key, now) {
-                has_stall = true;
+            let mut has_removed = false;
+            while self.remove_unpolled(key, now) {
+                has_removed = true;
                 self.advance(key, now);
             }
             // A stream that is not polled usually has more calls in the queue. They are all woken
-            // now, so that the next check can pass them at once, and their stalls do not add up.
-            if has_stall && let Some(queue) = self.queues.get(key) {
+            // now, so that the next check can pass them at once, and the waits do not add up.
+            if has_removed && let Some(queue) = self.queues.get(key) {
                 for (_, id) in &queue.waiting {
                     if let Some(waiter) = self.waiters.get(id) {
                         waiter.claim.polls.check(now, &mut self.woken);
@@ -313,8 +313,9 @@ impl TurnQueues {
         self.after_change();
     }
 
-    /// Removes the stalled calls from the turn of `key`. Returns whether there were any.
-    fn remove_stalled(&mut self, key: &Key, now: Instant) -> bool {
+    /// Removes the calls that have missed a poll from the turn of `key`.
+    /// Returns whether there were any.
+    fn remove_unpolled(&mut self, key: &Key, now: Instant) -> bool {
         let Some(queue) = self.queues.get_mut(key) else {
             return false;
         };

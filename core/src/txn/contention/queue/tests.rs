@@ -6,7 +6,7 @@ use proptest::sample::Index;
 
 use super::*;
 use crate::base::invariants::seeded_cases;
-use crate::task::watched;
+use crate::task::poll_checked;
 
 const fn at(millis: u64) -> Instant {
     Instant::from_millis(millis)
@@ -85,7 +85,7 @@ fn calls_that_are_not_polled_lose_their_turns_within_three_checks() {
         (&[false], [1, 1, 1]),
     ] {
         let mut calls = Calls::of_keys(1, &"k ".repeat(polled.len()));
-        let poll = |claim: &Claim| watched(Some(&claim.polls), pending::<()>()).now_or_never();
+        let poll = |claim: &Claim| poll_checked(Some(&claim.polls), pending::<()>()).now_or_never();
         calls.claims.iter().for_each(|claim| _ = poll(claim));
         for (now, expected) in [0, 25, 50].into_iter().zip(expected) {
             calls.queues.check_polls(at(now));

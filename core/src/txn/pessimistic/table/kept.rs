@@ -2,7 +2,7 @@
 //!
 //! They are flags in the buffer. But the application can erase those: by a reset, by
 //! `DelKeyLocked`, or by replacing the buffer. The locks stay in TiKV, and a second request for one
-//! would hide its loss. So they are also listed here, and each question about them is asked here.
+//! would hide its loss. So they are also listed here, and all lookups of them use this module.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
 //! The turns and the locks of calls on a busy key.
 
-use tikv_tests::searches::contention::{Write, data_centre, number, slow_writes};
+use tikv_tests::searches::contention::{Write, among, data_centre, number, slow_writes};
 
 use super::*;
 
@@ -56,4 +56,18 @@ fn a_slow_closure_keeps_its_locks_only_while_it_is_polled() {
         assert_eq!(number(client.get("k").await?), 3);
         Ok(())
     });
+}
+
+#[test]
+fn a_call_that_is_polled_slowly_commits_among_other_writers() {
+    for write in [Write::Update, Write::TwoKeys] {
+        data_centre().run(async |sim| {
+            let client = client_with(&sim, |_| {}).await?;
+            slow_writes(&sim, ms(5));
+            let slow = poll_slowly(&sim, ms(80), write.run(&client));
+            let (ended, _) = among(&sim, std::slice::from_ref(&client), write, slow).await;
+            assert_eq!(ended, Some(Ok(())), "{write:?}");
+            Ok(())
+        });
+    }
 }

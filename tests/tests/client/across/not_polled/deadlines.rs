@@ -57,3 +57,22 @@ fn the_locks_of_a_first_flush_that_hangs_end_at_the_timeout() {
         Ok(())
     });
 }
+
+#[test]
+fn a_timeout_names_its_cause_even_if_it_is_polled_after_the_rollback() {
+    calm(&["m"]).run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?.with_timeout(2 * SECOND);
+        fail_for_key(&sim, "PessimisticLock", "z", Failure::ServerIsBusy);
+        let body = async |txn: Transaction| {
+            txn.put("k", "1").await?;
+            txn.put("z", "1").await
+        };
+        let call = client.transact_with(TransactionOptions::pessimistic(), body);
+        let call = run_for(&sim, SECOND, call).await;
+        sim.sleep(2 * SECOND).await;
+        assert!(lock_on(&sim, "k").is_none());
+        let error = call.await.unwrap_err();
+        assert!(error.to_string().contains("busy"), "{error}");
+        Ok(())
+    });
+}

@@ -99,3 +99,18 @@ fn closing_does_not_wait_for_a_lock_call_that_has_waited_for_pd() {
         Ok(())
     });
 }
+
+#[test]
+fn a_caller_that_polls_slowly_can_set_and_move_a_barrier() {
+    calm(&[]).run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?;
+        let gc = client.gc();
+        let mut barriers = Vec::new();
+        for _ in 0..2 {
+            let at = client.current_timestamp().await?;
+            let set = poll_slowly(&sim, SECOND, gc.barrier("reader", at, 60 * SECOND)).await;
+            barriers.push(set.expect("it ends")?);
+        }
+        Ok(())
+    });
+}

@@ -33,6 +33,20 @@ async fn run_for<F: IntoFuture>(sim: &Sim, time: Duration, call: F) -> Pin<Box<F
     call
 }
 
+/// Polls a call only at this interval, as `select!` does beside a slow branch. Returns `None` if
+/// the call has not ended after five seconds.
+async fn poll_slowly<F: Future>(sim: &Sim, interval: Duration, call: F) -> Option<F::Output> {
+    let mut call = pin!(call);
+    let end = sim.now() + 5 * SECOND;
+    while sim.now() < end {
+        if let Some(output) = poll_immediate(&mut call).await {
+            return Some(output);
+        }
+        sim.sleep(interval).await;
+    }
+    None
+}
+
 /// Awaits a call that must end within a second.
 async fn promptly<F: IntoFuture>(sim: &Sim, call: F) -> F::Output {
     let ended = sim.within(SECOND, call.into_future()).await;
