@@ -10,7 +10,7 @@
 //! closure then gets a new transaction.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -47,6 +47,8 @@ pub(crate) struct Reservation {
     /// Whether the next lock call waits for other transactions.
     may_wait: bool,
     limits: LockLimits,
+    /// Whether a request has stopped waiting because of [`LockLimits::holders`].
+    has_left_queue: AtomicBool,
     /// The values of keys at the snapshot, as far as the lock requests have returned them.
     values: LockResults,
 }
@@ -109,6 +111,7 @@ impl Reservation {
             expiry: None,
             may_wait: true,
             limits,
+            has_left_queue: AtomicBool::new(false),
             values: LockResults::new(),
         }
     }
@@ -200,6 +203,17 @@ impl Reservation {
     pub(crate) fn has_expired(&self, now: Instant) -> bool {
         self.expiry.as_ref().is_some_and(|expiry| now >= expiry.at)
             || self.holder.inner.is_rolled_back.load(Ordering::Acquire)
+    }
+
+    /// Whether [`lock`](Self::lock) has failed with [`Error::Locked`] before the end of its wait.
+    pub(crate) fn has_left_queue(&self) -> bool {
+        self.has_left_queue.load(Ordering::Relaxed)
+    }
+
+    /// The holder's start timestamp, if it has never had a lock. No rollback is sent for it then,
+    /// so another holder can use it.
+    pub(crate) fn unused_start_ts(&self) -> Option<Timestamp> {
+        self.expiry.is_none().then_some(self.holder.inner.start_ts)
     }
 
     /// Begins the transaction for the closure, once the keys are locked.
@@ -311,12 +325,11 @@ impl Reservation {
             if self.limits.holders != AwaitedHolders::All {
                 options.timeout = options.timeout.min(hold);
             }
-            if has_locks {
+            if let Some(expiry) = &self.expiry {
                 // The request waits only as long as the call has waited so far, so that a cycle of
-                // waits is found early.
-                options.timeout = options
-                    .timeout
-                    .min(io.now().since(began).max(FIRST_LOCK_CHECK));
+                // waits is found early. It ends with the locks, whose removal would wait for it.
+                let waited = io.now().since(began).max(FIRST_LOCK_CHECK);
+                options.timeout = options.timeout.min(waited).min(expiry.at.since(io.now()));
             }
             let is_last = io.now() + options.timeout >= end;
             let lock = match self.locks()?.lock(io, &call_options, keys, options).await {
@@ -342,6 +355,7 @@ impl Reservation {
             let lock_age = oracle.age_of(lock.for_update_ts.unwrap_or(lock.held_by), io.now());
             let waited = io.now().since(began);
             if is_stall(lock_age.min(waited), hold) && !self.limits.holders.contains(lock.held_by) {
+                self.has_left_queue.store(true, Ordering::Relaxed);
                 return Err(Error::Locked(lock).after_waiting(waited));
             }
         }

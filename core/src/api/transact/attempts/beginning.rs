@@ -4,7 +4,7 @@ use std::pin::pin;
 
 use super::{TxnAttempts, unexpected};
 use crate::api::transaction::{LockLimits, Reservation, Transaction};
-use crate::base::{BackoffKind, Result, Timestamp, Why, boxed};
+use crate::base::{BackoffKind, Error, Result, Timestamp, Why, boxed};
 use crate::task::{poll_checked, until};
 use crate::txn::contention::{
     AttemptEvent, AttemptLoss, AttemptStart, AttemptStep, GrantedLocks, Lane, Position, Retry,
@@ -128,7 +128,13 @@ impl TxnAttempts<'_> {
                 loss.have_locks_expired = self.have_locks_expired();
                 AttemptEvent::Lost(loss)
             }
-            Err(error) => AttemptEvent::LocksFailed(Box::new(error)),
+            Err(error) => match (error, &self.reservation) {
+                (Error::Locked(lock), Some(reservation)) if reservation.has_left_queue() => {
+                    self.queued_ts = reservation.unused_start_ts();
+                    AttemptEvent::LocksStalled(lock)
+                }
+                (error, _) => AttemptEvent::LocksFailed(Box::new(error)),
+            },
         })
     }
 
@@ -172,10 +178,15 @@ impl TxnAttempts<'_> {
         })
     }
 
-    /// Takes the timestamp of the call's arrival, if its lock request has priority and may use it.
-    /// TiKV grants a lock to the oldest waiter first.
+    /// Takes the timestamp of the call's interrupted lock request, or that of its arrival if it has
+    /// priority. TiKV grants a lock to the oldest waiter first.
     fn take_arrival(&mut self) -> Option<Timestamp> {
         let max_age = self.client.handle.call_options.config.txn.max_age;
+        if let Some(queued_ts) = self.queued_ts.take()
+            && self.machine.may_lock_in_past(max_age, self.io.now())
+        {
+            return Some(queued_ts);
+        }
         let is_usable = self.machine.may_lock_as_of_arrival(max_age, self.io.now());
         if is_usable && self.turns.has_priority() {
             return self.arrival_ts.take();

@@ -37,6 +37,10 @@ impl TxnAttempts<'_> {
                 && reservation.is_some_and(|reservation| reservation.has_newer_commit()),
             has_own_limits: !options.retries
                 || options.timeout != self.client.handle.call_options.timeout,
+            has_doubted_key: match self.machine.doubted_key() {
+                Some(key) => txn.touched_keys().binary_search(key).is_ok(),
+                None => false,
+            },
         };
         self.end(txn, AttemptEvent::Prepared(attempt))
     }
@@ -107,6 +111,10 @@ impl TxnAttempts<'_> {
                     return Err(boxed(self.time_out()).await);
                 }
                 AttemptStep::Fail(error) => return Err(*error),
+                AttemptStep::ReleaseAndFail(error) => {
+                    self.turns.release_waiters(&self.machine.keys().lock_plan());
+                    return Err(*error);
+                }
                 before_closure => return Err(unexpected(&before_closure)),
             };
         }

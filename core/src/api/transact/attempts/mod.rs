@@ -44,6 +44,9 @@ pub(super) struct TxnAttempts<'a> {
     /// A timestamp from before the call's wait for a turn. It has not been used for a lock or a
     /// write.
     arrival_ts: Option<Timestamp>,
+    /// The timestamp of a lock request that has left TiKV's queue without any lock. The next request
+    /// gets its position back with it.
+    queued_ts: Option<Timestamp>,
     /// The scanned ranges in which the last serializable attempt has written.
     ranges: Vec<KeyRange>,
     /// The options of the last attempt, with those that the closure has set.
@@ -105,6 +108,7 @@ impl<'a> TxnAttempts<'a> {
             machine: AttemptMachine::new(kind, schedule, io.now()),
             conflicts: Conflicts::default(),
             arrival_ts: None,
+            queued_ts: None,
             ranges: Vec::new(),
             call_options: None,
             reservation: None,

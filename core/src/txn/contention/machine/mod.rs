@@ -19,6 +19,7 @@
 //! Leaving ─────Left────────────► Running | Locking | Joining
 //! Locking ─────LocksGranted────► Running | BackingOff
 //!         ─────Lost────────────► BackingOff
+//!         ─────LocksStalled────► BackingOff
 //!         ─────LocksFailed─────► BackingOff | Ended
 //! ```
 //!
@@ -43,7 +44,8 @@ use super::retry::{Approach, KeyScope, LossReason, Retries};
 use super::schedule::Schedule;
 use super::tuning::{ARRIVAL_AGE_DIVISOR, ARRIVAL_AGE_MAX, EARLY_RUNS_MAX};
 use super::turns::{CallKind, Lane};
-use crate::base::{Error, Instant, Timestamp};
+use crate::base::error::Locked;
+use crate::base::{Error, Instant, Key, Timestamp};
 
 /// The attempts of one call.
 #[derive(Debug)]
@@ -59,12 +61,24 @@ pub(crate) struct AttemptMachine {
     uses_start_ts: bool,
     /// Whether the call has made an attempt without its locks because their holder seemed stuck.
     has_met_stall: bool,
-    /// The last transaction whose lock the closure has met, or has run again for.
+    /// Whether the call is a group, whose keys are those of its members.
+    is_group: bool,
+    /// The lock for which the closure is running again, to find out whether it still needs the key.
+    doubted_wait: Option<Box<DoubtedWait>>,
+    /// The holder of the last such lock.
     known_holder: Option<Timestamp>,
     /// Whether the call has waited in a queue, in this client or in TiKV.
     has_queued: bool,
     /// The number of times that the call has left the queue of a range to run without the turn.
     early_runs: u32,
+}
+
+/// A wait for the lock of a key that the last attempt had, and that the next one may not have.
+#[derive(Debug)]
+struct DoubtedWait {
+    key: Key,
+    /// The error of the call if it still needs the key. `None` if it has time to wait further.
+    error: Option<Box<Error>>,
 }
 
 /// An event that can't happen in the current state.
@@ -84,6 +98,8 @@ impl AttemptMachine {
             commit_began: now,
             uses_start_ts: false,
             has_met_stall: false,
+            is_group: false,
+            doubted_wait: None,
             known_holder: None,
             has_queued: false,
             early_runs: 0,
@@ -112,23 +128,34 @@ impl AttemptMachine {
 
     /// Takes the kind and the times of a group, which change with its members.
     pub(crate) fn follow_group(&mut self, kind: CallKind, schedule: Schedule) {
+        self.is_group = true;
         self.retries.follow_group(kind, schedule);
     }
 
     /// Whether the call may lock with the timestamp of its arrival, which puts its requests ahead
     /// in TiKV's queue. `max_age` is the age up to which a transaction may write.
     pub(crate) fn may_lock_as_of_arrival(&self, max_age: Duration, now: Instant) -> bool {
-        let schedule = self.retries.schedule();
-        let is_recent = now < schedule.since + ARRIVAL_AGE_MAX.min(max_age / ARRIVAL_AGE_DIVISOR);
-        is_recent && !self.uses_start_ts && schedule.may_use_priority(now)
+        self.may_lock_in_past(max_age, now) && self.retries.schedule().may_use_priority(now)
+    }
+
+    /// Whether the call may lock with a timestamp that it has got earlier.
+    pub(crate) fn may_lock_in_past(&self, max_age: Duration, now: Instant) -> bool {
+        let since = self.retries.schedule().since;
+        let is_recent = now < since + ARRIVAL_AGE_MAX.min(max_age / ARRIVAL_AGE_DIVISOR);
+        is_recent && !self.uses_start_ts
     }
 
     /// The lock holders for which the call's next lock request may wait longer than the hold.
     pub(crate) fn awaited_holders(&self) -> AwaitedHolders {
-        if self.retries.kind() == CallKind::Blind || self.is_for_range() {
+        if self.retries.kind() == CallKind::Blind || self.is_group || self.is_for_range() {
             return AwaitedHolders::All;
         }
         AwaitedHolders::Only(self.known_holder)
+    }
+
+    /// The locked key for which the closure is running again.
+    pub(crate) fn doubted_key(&self) -> Option<&Key> {
+        self.doubted_wait.as_ref().map(|wait| &wait.key)
     }
 
     #[inline]
@@ -166,6 +193,7 @@ impl AttemptMachine {
             }
             (Leaving(approach, lane), Left) => self.on_released(approach, lane, now),
             (Locking(approach), LocksGranted(locks)) => self.on_locked(approach, *locks, now),
+            (Locking(approach), LocksStalled(lock)) => self.doubt_wait(approach, &lock, None, now),
             (Locking(approach), LocksFailed(error)) => self.on_locks_failed(approach, error, now),
             _ => return Err(UnexpectedEvent),
         })
@@ -180,6 +208,9 @@ impl AttemptMachine {
         let began = attempt.locked_at.unwrap_or(self.began);
         self.retries.note_run(now.since(began));
         self.commit_began = now;
+        if attempt.has_doubted_key {
+            return self.on_key_needed(approach);
+        }
         let kind = self.retries.kind();
         // A transaction that takes its own locks already holds them, and others wait for those.
         if approach != Approach::First || kind == CallKind::SelfLocking {
@@ -192,6 +223,16 @@ impl AttemptMachine {
             AttemptWrites::InRange => TurnClaim::Range,
         };
         (AttemptState::Claiming(attempt), AttemptStep::TryTurn(claim))
+    }
+
+    /// Ends an attempt that still needs the locked key. Its commit would only wait for that lock,
+    /// without a position in TiKV's queue.
+    #[cold]
+    fn on_key_needed(&mut self, approach: Approach) -> Transition {
+        match self.doubted_wait.take().and_then(|wait| wait.error) {
+            Some(error) => (AttemptState::Ended, AttemptStep::ReleaseAndFail(error)),
+            None => (AttemptState::Committing(approach), AttemptStep::Discard),
+        }
     }
 
     fn note_busy_keys(&mut self, busy: Option<Box<TurnKeys>>) {
@@ -227,13 +268,17 @@ impl AttemptMachine {
             let delay = self.retries.schedule().delay_after_locks(now);
             return (AttemptState::Ended, AttemptStep::ReturnAfter(delay));
         }
+        // The calls that wait behind this one probably do not need the locked key either.
+        if self.doubted_wait.is_some() {
+            return (AttemptState::Ended, AttemptStep::ReleaseAndReturn);
+        }
         (AttemptState::Ended, AttemptStep::Return)
     }
 
     fn on_nothing_written(&self, approach: Approach) -> Transition {
         // The calls that wait for the same range probably have nothing to write either, since they
         // would scan the same rows. So they all run at once.
-        if self.is_for_range() && approach != Approach::First {
+        if (self.is_for_range() && approach != Approach::First) || self.doubted_wait.is_some() {
             return (AttemptState::Ended, AttemptStep::ReleaseAndReturn);
         }
         (AttemptState::Ended, AttemptStep::Return)
@@ -243,8 +288,8 @@ impl AttemptMachine {
     fn on_lost(&mut self, last: Approach, mut loss: AttemptLoss, now: Instant) -> Transition {
         if let Some(attempt) = loss.attempt.take() {
             self.compete_for_keys_of(attempt, loss.reason);
-            self.known_holder = loss.lock_holder().or(self.known_holder);
         }
+        self.doubted_wait = None;
         if loss.have_locks_expired {
             loss.reason = LossReason::Stalled;
         }
@@ -437,12 +482,8 @@ impl AttemptMachine {
                 TurnAction::ReleaseAll,
                 now,
             ),
-            // The closure may no longer need the key. An attempt without locks shows that, and its
-            // commit waits for the lock if it does.
-            Error::Locked(lock) if !self.awaited_holders().contains(lock.held_by) => {
-                self.known_holder = Some(lock.held_by);
-                let turns = TurnAction::ReleaseAll;
-                self.retry(approach, LossReason::Stalled, None, turns, now)
+            Error::Locked(ref lock) if self.awaited_holders() != AwaitedHolders::All => {
+                self.doubt_wait(approach, lock, Some(error.clone()), now)
             }
             // Releases the waiting calls, which are likely to meet the same error. In their turns,
             // they would use up their budgets one after the other.
@@ -451,6 +492,22 @@ impl AttemptMachine {
             }
             _ => (AttemptState::Ended, AttemptStep::Fail(error)),
         }
+    }
+
+    /// Runs the closure again without locks, since it may no longer need the key of `lock`. The call
+    /// keeps its turns meanwhile.
+    #[cold]
+    fn doubt_wait(
+        &mut self,
+        approach: Approach,
+        lock: &Locked,
+        error: Option<Box<Error>>,
+        now: Instant,
+    ) -> Transition {
+        let key = lock.key.clone();
+        self.doubted_wait = Some(Box::new(DoubtedWait { key, error }));
+        self.known_holder = Some(lock.held_by);
+        self.retry(approach, LossReason::Stalled, None, TurnAction::Keep, now)
     }
 
     fn is_for_range(&self) -> bool {

@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use crate::base::{ConflictReason, Error, Instant, Key, Timestamp};
+use crate::base::error::Locked;
+use crate::base::{ConflictReason, Error, Instant, Key};
 use crate::txn::contention::queue::{Position, TurnKeys};
 use crate::txn::contention::retry::{Approach, BackoffWindow, LossReason};
 use crate::txn::contention::turns::Lane;
@@ -63,6 +64,8 @@ pub(crate) enum AttemptEvent {
     Left,
     /// The keys are locked.
     LocksGranted(Box<GrantedLocks>),
+    /// The request has stopped waiting for a lock whose holder the call does not await.
+    LocksStalled(Box<Locked>),
     /// The request for the locks has failed with an error that can't be retried.
     LocksFailed(Box<Error>),
 }
@@ -180,6 +183,8 @@ pub(crate) struct PreparedAttempt {
     pub(crate) has_wrong_start_ts: bool,
     /// Whether it has a timeout of its own or may not retry, which limits its wait for a lock.
     pub(crate) has_own_limits: bool,
+    /// Whether it has the [key for which it has run again](super::AttemptMachine::doubted_key).
+    pub(crate) has_doubted_key: bool,
 }
 
 /// The locks that a call has got.
@@ -245,16 +250,6 @@ impl AttemptLoss {
         });
         loss.error = Some(error);
         loss
-    }
-
-    /// The transaction to whose lock it has lost.
-    pub(super) fn lock_holder(&self) -> Option<Timestamp> {
-        match &self.error {
-            Some(Error::WriteConflict(conflict)) if conflict.is_with_lock() => {
-                Some(conflict.conflict_start_ts)
-            }
-            _ => None,
-        }
     }
 
     /// The key of its conflict.

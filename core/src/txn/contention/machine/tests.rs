@@ -59,11 +59,15 @@ const TABLE: &[(&str, &[&str], &str, &str, &str)] = &[
     ("transact", &[LOCKING], "closed", "Ended", "Fail"),
     ("transact", &[LOCKING, "locked"], "prepared", "Committing", "Commit(Own)"),
     ("transact", &[LOCKING, "locked prepared"], "committed", "Ended", "ReturnAfter(0ns)"),
-    // A lock fails the call only if the closure has run since the call first met that lock.
-    ("transact", &[LOCKING], "lock-wait-ended", "BackingOff", "BackOff(ReleaseAll, at once)"),
-    ("transact", &[LOCKING, "locks-lost backed-off joined"], "lock-wait-ended", "BackingOff", "BackOff(ReleaseAll, at once)"),
-    ("transact", &[LOCKING, "lock-wait-ended backed-off conflict backed-off joined"], "lock-wait-ended", "Ended", "ReleaseAndFail"),
-    ("transact", &["prepared taken lock-timeout backed-off joined"], "lock-wait-ended", "Ended", "ReleaseAndFail"),
+    // The closure runs again before a lock delays the call for long, or fails it.
+    ("transact", &[LOCKING], "lock-stalled", "BackingOff", "BackOff(Keep, at once)"),
+    ("transact", &[LOCKING, "lock-stalled"], "backed-off", "Running", "Run(Plain)"),
+    ("transact", &[LOCKING, "lock-stalled backed-off"], "same-key", "Committing", "Discard"),
+    ("transact", &[LOCKING, "lock-stalled backed-off"], "prepared", "Committing", "Commit(Wait)"),
+    ("transact", &[LOCKING, "lock-stalled backed-off prepared"], "committed", "Ended", "ReleaseAndReturn"),
+    ("transact", &[LOCKING], "lock-wait-ended", "BackingOff", "BackOff(Keep, at once)"),
+    ("transact", &[LOCKING, "lock-wait-ended backed-off"], "same-key", "Ended", "ReleaseAndFail"),
+    ("transact", &[LOCKING, "lock-wait-ended backed-off"], "prepared", "Committing", "Commit(Wait)"),
     ("put", &["prepared taken wide-conflict backed-off joined"], "lock-wait-ended", "Ended", "ReleaseAndFail"),
     // A closure that reads its start timestamp.
     ("transact", &[LOCKING], "locked-newer", "Running", "Run(UnderLocks)"),
@@ -129,6 +133,7 @@ fn event_of(name: &str) -> AttemptEvent {
         },
         has_wrong_start_ts: name == "wrong-start-ts",
         has_own_limits: name == "own-limits",
+        has_doubted_key: name == "same-key",
     };
     let locks = GrantedLocks {
         was_released: false,
@@ -138,7 +143,7 @@ fn event_of(name: &str) -> AttemptEvent {
     };
     match name {
         "prepared" | "read-only" | "several-keys" | "in-range" | "wrong-start-ts"
-        | "own-limits" => Prepared(prepared),
+        | "own-limits" | "same-key" => Prepared(prepared),
         "taken" => TurnTaken { busy: None },
         "yielded" | "range-yielded" => Yielded {
             busy: None,
@@ -154,13 +159,10 @@ fn event_of(name: &str) -> AttemptEvent {
         "released" => Waited(Position::Released),
         "left" => Left,
         "locked" | "locked-idle" | "locked-newer" => LocksGranted(Box::new(locks)),
-        "lock-wait-ended" => {
-            let lock = LockInfo {
-                lock_version: 2,
-                ..LockInfo::default()
-            };
-            LocksFailed(locked(&[lock.into()]).into())
-        }
+        "lock-stalled" | "lock-wait-ended" => match locked(&[LockInfo::default().into()]) {
+            Error::Locked(lock) if name == "lock-stalled" => LocksStalled(lock),
+            error => LocksFailed(error.into()),
+        },
         "closed" => LocksFailed(Error::Closed.into()),
         _ => Lost(loss_of(name)),
     }

@@ -68,3 +68,25 @@ fn a_retry_locks_no_key_that_its_filter_rejects() {
         Ok(())
     });
 }
+
+#[test]
+fn a_call_keeps_its_position_among_slow_lock_holders() {
+    data_centre().run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?;
+        let workers = clients(&sim, 3).await?;
+        let is_done = Cell::new(false);
+        let work = join_all(workers.iter().map(async |worker| {
+            while !is_done.get() {
+                Write::Pessimistic(ms(700)).run(worker).await.unwrap();
+            }
+        }));
+        let own = async {
+            sim.sleep(ms(750)).await;
+            let ended = sim.within(ms(3_000), Write::TwoKeys.run(&client)).await;
+            is_done.set(true);
+            ended
+        };
+        assert_eq!(join(work, own).await.1, Some(Ok(())));
+        Ok(())
+    });
+}
