@@ -4,7 +4,8 @@
 use bytes::Bytes;
 use tikv_core::{Key, KeyRange, Result, codec};
 
-use super::recorded_client::{RecordedClient, RecordedTransaction};
+use super::recorded_client::RecordedClient;
+use super::recorded_transaction::RecordedTransaction;
 use super::{resolve_all_locks, under_faults, write_first};
 use crate::check::{CheckResult, append};
 use crate::sim::{CoveragePoint, Sim};

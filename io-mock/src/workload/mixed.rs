@@ -5,7 +5,8 @@
 use bytes::Bytes;
 use tikv_core::{Key, KeyRange, Mode, Result, Value, codec};
 
-use super::recorded_client::{RecordedClient, RecordedTransaction};
+use super::recorded_client::RecordedClient;
+use super::recorded_transaction::RecordedTransaction;
 use super::{resolve_all_locks, under_faults, write_first};
 use crate::check::CheckResult;
 use crate::sim::{Sim, SimRng};

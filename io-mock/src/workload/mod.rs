@@ -91,6 +91,7 @@ pub mod queues;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod raw_register;
 mod recorded_client;
+mod recorded_transaction;
 mod refusals;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod replica_reads;
@@ -112,7 +113,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tikv_core::{Key, KeyRange, Value};
 
-pub use self::recorded_client::{BoxedWork, RecordedClient, RecordedTransaction};
+pub use self::recorded_client::{BoxedWork, RecordedClient};
+pub use self::recorded_transaction::RecordedTransaction;
 
 use crate::check::{CheckResult, Violation};
 use crate::cluster::version::ServerVersion;

@@ -15,7 +15,8 @@ use futures_util::future::{join, join_all};
 use tikv_core::{Error, Key, KeyRange, Result, Timestamp, Value, codec};
 
 use super::calls::{Caller, call};
-use super::recorded_client::{RecordedClient, RecordedTransaction};
+use super::recorded_client::RecordedClient;
+use super::recorded_transaction::RecordedTransaction;
 use super::{resolve_all_locks, under_faults, write_first};
 use crate::check::queue::{QueueTxn, in_order};
 use crate::check::{CheckResult, Violation, constant_total};

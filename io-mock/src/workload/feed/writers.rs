@@ -6,7 +6,8 @@ use tikv_core::{Key, Mode, Result, Value};
 
 use super::{Plan, keys, sleep_under_faults};
 use crate::sim::{CoveragePoint, Fault};
-use crate::workload::recorded_client::{RecordedClient, RecordedTransaction};
+use crate::workload::recorded_client::RecordedClient;
+use crate::workload::recorded_transaction::RecordedTransaction;
 
 /// The longest value that a lock or a write record contains.
 const SHORT_VALUE_MAX: u64 = 255;

@@ -22,7 +22,8 @@ use tikv_core::{Barrier, Error, Key, KeyRange, Progress, Result, codec};
 
 use super::calls::{Caller, call, set, start};
 use super::errors::Given;
-use super::recorded_client::{RecordedClient, RecordedTransaction};
+use super::recorded_client::RecordedClient;
+use super::recorded_transaction::RecordedTransaction;
 use super::{resolve_all_locks, under_faults, write_first};
 use crate::check::{CheckResult, Violation};
 use crate::sim::{CoveragePoint, Fault, Sim, SimConfig, SpawnedTask};
