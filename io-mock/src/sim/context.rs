@@ -52,6 +52,8 @@ pub struct Sim {
     pub(crate) shared_clients: super::shared_clients::SharedClients,
     #[cfg(any(test, feature = "workloads"))]
     pub(super) settlements: Arc<Mutex<check::settled::Settlements>>,
+    #[cfg(any(test, feature = "workloads"))]
+    pub(super) pauses: Arc<Mutex<super::unpolled::Pauses>>,
 }
 
 /// The interval of checks whether faults have ended.
@@ -109,6 +111,8 @@ impl Sim {
             recorder,
             #[cfg(any(test, feature = "workloads"))]
             settlements: Arc::default(),
+            #[cfg(any(test, feature = "workloads"))]
+            pauses: Arc::new(Mutex::new(super::unpolled::Pauses::new(seed))),
             rng: Arc::new(Mutex::new(SimRng::stream(seed, "application"))),
             #[cfg(any(test, feature = "workloads"))]
             survivors: super::survivors::Survivors::default(),

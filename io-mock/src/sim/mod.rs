@@ -34,6 +34,8 @@
 //! | `protocol_checks` | checks of the requests that clients send |
 //! | `repeats` | the check that no call retries without a wait |
 //! | `lock_expiry` | the check that no lock expires in a run without faults |
+//! | `reported_locks` | the locks that stores have reported, which errors must name |
+//! | `unpolled` | the futures that the built-in workloads keep and do not poll |
 //! | `state` | virtual time, the cluster, messages in flight, and the injection of faults |
 //! | `runtime` | the executor of tasks, tokio's runtime around it, and the driver of clients |
 //!
@@ -79,6 +81,8 @@ pub(crate) mod survivors;
 mod tests;
 pub(crate) mod timing;
 pub(crate) mod trace;
+#[cfg(any(test, feature = "workloads"))]
+pub(crate) mod unpolled;
 #[cfg(any(test, feature = "workloads"))]
 mod workload_support;
 

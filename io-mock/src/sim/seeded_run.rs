@@ -43,6 +43,7 @@ pub struct SeededRun {
     calm: bool,
     allows_tokio: bool,
     is_gc_abrupt: bool,
+    has_unpolled_futures: bool,
     /// `None` unless the run is one of `simulate`.
     plan: Option<ApplicationPlan>,
     event_log: Option<Box<dyn Write + Send>>,
@@ -66,6 +67,7 @@ impl SeededRun {
             calm: false,
             allows_tokio: true,
             is_gc_abrupt: false,
+            has_unpolled_futures: false,
             plan: None,
             event_log: None,
             timeline: None,
@@ -181,6 +183,13 @@ impl SeededRun {
     #[cfg(any(test, feature = "workloads"))]
     pub(crate) fn with_abrupt_gc(mut self) -> Self {
         self.is_gc_abrupt = true;
+        self
+    }
+
+    /// Sets whether the callers of a built-in workload keep futures that they do not poll.
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) fn unpolled_futures(mut self, on: bool) -> Self {
+        self.has_unpolled_futures = on;
         self
     }
 
@@ -315,6 +324,7 @@ impl SeededRun {
         recorder.timeline = self.timeline.is_some().then(HtmlTimeline::default);
         let mut state = SimState::new(config, cluster, recorder);
         state.faults.is_gc_abrupt = self.is_gc_abrupt;
+        state.faults.has_unpolled_futures = self.has_unpolled_futures;
         if let Some(plan) = &self.plan {
             state.follow_application(plan);
         }

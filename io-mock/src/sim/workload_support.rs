@@ -90,7 +90,7 @@ impl Sim {
     }
 
     /// Makes the protocol checks fail if a call that ends now is late. A paused client gets its
-    /// timers when it resumes.
+    /// timers when it resumes, and a paused future when it is polled again.
     pub(crate) fn check_timeout(
         &self,
         client: ClientId,
@@ -98,6 +98,9 @@ impl Sim {
         began: Instant,
         timeout: Duration,
     ) {
+        if self.pauses().explain(method, began + timeout, self.now()) {
+            return;
+        }
         let mut state = self.shared.lock();
         let took = state.now.since(began);
         let was_paused = state.faults.paused_clients.contains_key(&client)

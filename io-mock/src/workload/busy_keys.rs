@@ -91,7 +91,9 @@ impl Run {
                 let (caller, direct) = client.with_own_timeout().await;
                 let call = async || {
                     work_without_latency(&self.sim).await;
-                    self.transact(&caller, &direct).await
+                    let (run, caller, direct) = (self.clone(), caller.clone(), direct.clone());
+                    let call = async move { run.transact(&caller, &direct).await };
+                    self.sim.maybe_keep(call).await
                 };
                 let count = client.rng.range(1..=calls_max);
                 let calls = (0..count).map(|_| self.sim.maybe_cancel(call()));

@@ -1,6 +1,8 @@
 //! Makes calls of the client for the workloads: records which methods a run has called and which
 //! options it has set, and checks the duration, the error and the metrics of each call.
 //!
+//! In runs with that fault, any call may be paused (`sim::unpolled`).
+//!
 //! The macros take the recorded name from the call itself, so the two can't differ.
 //!
 //! `Unsupported` passes only for a call and a server in the table of `refusals`. If a client has
@@ -114,13 +116,20 @@ impl Caller {
             let servers = refusals::may_be_refused(called).then(|| servers(&self.sim));
             let mut counted = 0;
             // What this thread counts during a poll belongs to this call.
-            let result = poll_fn(|cx| {
+            let mut counting = poll_fn(|cx| {
                 let before = self.failures();
                 let polled = call.as_mut().poll(cx);
                 counted += self.failures() - before;
                 polled
             });
-            let result = result.await;
+            let before_pause = match self.sim.draw_pause() {
+                Some(pause) => self.sim.pause(pause, &mut counting).await,
+                None => None,
+            };
+            let result = match before_pause {
+                Some(result) => result,
+                None => counting.await,
+            };
             if let Some((client, timeout)) = self.timeout {
                 self.sim.check_timeout(client, method.1, began, timeout);
             }

@@ -43,6 +43,17 @@
 //! only a call that uses a feature, and only while a server lacks that. It
 //! draws the timing and the limits of real servers, too (`sim::timing`).
 //!
+//! # Runs with futures that are not polled
+//!
+//! In seeds that leave 5 or 6 when divided by 7, callers stop polling some futures while the faults
+//! last (`sim::unpolled`). Any call may be paused at one of its awaits. Commits, whole
+//! transactions, starts of feeds and moves of barriers may never be polled again, and a transaction
+//! may make its calls beside such lock calls, reads and flushes. All checks stay in force, but a
+//! paused call may end at the end of its pause if its timeout has passed. Runs with
+//! `--server-timing false` or with real drivers do not have this fault.
+//!
+//! `progress` checks in every seed for how long such a future blocks other calls.
+//!
 //! # Runs without latency
 //!
 //! In seeds whose last digit is 6, messages take no time, and most clients have a timeout near the
@@ -321,6 +332,7 @@ impl Workload {
         };
         let run = run
             .timing(timing)
+            .unpolled_futures(seed % 7 >= 5 && server_timing != Some(false))
             .limits(&limits)
             .without_tokio()
             .with_abrupt_gc()

@@ -2,14 +2,17 @@
 
 use std::ops::RangeInclusive;
 use std::pin::pin;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tikv_core::{CommitMode, Key, KeyRange, KvPair, Mode, Result, Transaction, Value};
 
 use super::calls::{Caller, call, set, start};
 use super::errors::Given;
 use crate::check::Violation;
 use crate::history::{Outcome, Query, TxnId};
+use crate::sim::unpolled::draw_polls;
 use crate::sim::{CoveragePoint, Fault, Sim, SimDriver};
 
 /// When a client is closed during a commit.
@@ -55,6 +58,8 @@ pub struct RecordedTransaction {
     caller: Caller,
     id: TxnId,
     inner: Transaction,
+    /// Calls that have begun, and are never polled again.
+    kept: Mutex<Vec<BoxFuture<'static, ()>>>,
 }
 
 impl RecordedTransaction {
@@ -71,6 +76,7 @@ impl RecordedTransaction {
             caller,
             id,
             inner,
+            kept: Mutex::default(),
         }
     }
 
@@ -89,6 +95,35 @@ impl RecordedTransaction {
         self.inner.rollback_to(savepoint)
     }
 
+    /// If the fault happens, begins some calls on a key, and keeps them until the transaction has
+    /// ended. So they are in the state of a `buffered` stream while the body of its loop runs.
+    async fn maybe_keep_calls(&self, key: &Key, may_lock: bool) {
+        let Some(mut rng) = self.sim.draw_unpolled() else {
+            return;
+        };
+        for _ in 0..rng.range(1..=4) {
+            let (txn, key) = (self.inner.clone(), key.clone());
+            let mut call: BoxFuture<'static, ()> = match txn.mode() {
+                Mode::Pessimistic if may_lock => {
+                    self.will_lock(&key);
+                    Box::pin(async move { _ = txn.get_for_update(key).await })
+                }
+                Mode::Pipelined if rng.bool() => Box::pin(async move { _ = txn.flush().await }),
+                _ => Box::pin(async move { _ = txn.get(key).await }),
+            };
+            let polls = if rng.bool() { 0 } else { draw_polls(&mut rng) };
+            if self.sim.cancel_after(polls, &mut call).await.is_none() {
+                self.sim
+                    .log(|| "a call of the transaction is kept".to_owned());
+                self.kept().push(call);
+            }
+        }
+    }
+
+    fn kept(&self) -> MutexGuard<'_, Vec<BoxFuture<'static, ()>>> {
+        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn saw(&self, query: Query, rows: Vec<(Key, Value)>) {
         self.sim.history().lock().read(self.id, query, rows);
     }
@@ -99,6 +134,7 @@ impl RecordedTransaction {
     ///
     /// As [`Transaction::get`].
     pub async fn get(&self, key: &Key) -> Result<Option<Value>> {
+        self.maybe_keep_calls(key, false).await;
         let txn = &self.inner;
         let value = call!(self.caller, txn.get(key.clone()))
             .await?
@@ -135,7 +171,10 @@ impl RecordedTransaction {
     ///
     /// As [`Transaction::batch_get_for_update`].
     pub async fn batch_get_for_update(&self, keys: &[Key]) -> Result<Vec<Option<Value>>> {
-        keys.iter().for_each(|key| self.will_lock(key));
+        for key in keys {
+            self.maybe_keep_calls(key, true).await;
+            self.will_lock(key);
+        }
         let txn = &self.inner;
         let found = call!(self.caller, txn.batch_get_for_update(keys.iter().cloned()));
         let found = found.await?.into_iter();
@@ -239,6 +278,7 @@ impl RecordedTransaction {
     ///
     /// As [`Transaction::put`].
     pub async fn put(&self, key: &Key, value: Value) -> Result<()> {
+        self.maybe_keep_calls(key, true).await;
         self.will_write(key);
         let txn = &self.inner;
         call!(self.caller, txn.put(key.clone(), value.clone())).await?;
@@ -273,6 +313,7 @@ impl RecordedTransaction {
     ///
     /// As [`Transaction::lock_keys`].
     pub async fn lock(&self, key: &Key) -> Result<()> {
+        self.maybe_keep_calls(key, true).await;
         self.will_lock(key);
         let txn = &self.inner;
         call!(self.caller, txn.lock_keys([key])).await?;
@@ -288,6 +329,8 @@ impl RecordedTransaction {
     /// As [`Transaction::lock_keys`] and [`FairLocking::retry`](tikv_core::FairLocking::retry).
     pub async fn update(&self, keys: &[Key], value: &Value) -> Result<()> {
         let txn = &self.inner;
+        // The statement would take the locks of other calls for its own.
+        self.kept().clear();
         let statement = txn.fair_locking()?;
         let (read_ts, rows) = loop {
             let read_ts = self.inner.for_update_timestamp();
@@ -349,7 +392,7 @@ impl RecordedTransaction {
         self.commit_or_drop().await.unwrap_or(Ok(()))
     }
 
-    /// As [`commit`](Self::commit); `None` if the call was dropped.
+    /// As [`commit`](Self::commit); `None` if the call was dropped, or is never polled again.
     pub(super) async fn commit_or_drop(self) -> Option<Result<()>> {
         let RecordedTransaction {
             sim,
@@ -357,15 +400,20 @@ impl RecordedTransaction {
             caller,
             id,
             inner,
+            kept: _kept,
         } = self;
         sim.history().lock().commit_invoked(id, sim.now());
-        let commit = call!(caller, inner.commit());
+        let has_locks = inner.mode() != Mode::Optimistic;
+        let commit = async move { call!(caller, inner.commit()).await };
         let ended = if sim.should_inject(Fault::ClientCrash) {
             let micros = sim.draw(|rng| rng.log_uniform(CLOSED_IN_COMMIT_MICROS));
             let after = Duration::from_micros(micros);
             Some(close_under(&sim, &driver, after, commit).await)
-        } else {
+        } else if has_locks {
+            // An open transaction may keep its locks, so its commit is paused at most.
             sim.maybe_cancel(commit).await
+        } else {
+            sim.maybe_cancel(sim.maybe_keep(commit)).await.flatten()
         };
         let Some(result) = ended else {
             sim.hit(CoveragePoint::CommitDropped);
@@ -403,6 +451,7 @@ impl RecordedTransaction {
             caller,
             id,
             inner,
+            kept: _kept,
             ..
         } = self;
         let result = roll_back(&sim, &caller, inner).await;

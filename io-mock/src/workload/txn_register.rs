@@ -233,7 +233,15 @@ impl Registers {
                 self.write(writes, call!(caller, direct.batch_put(pairs)))
                     .await
             }
-            3..5 => self.put(client, key).await,
+            3..5 => {
+                let (registers, value) = (self.clone(), self.value());
+                let put = async move {
+                    let writes = puts(&[(key.clone(), value.clone())]);
+                    let put = call!(caller, direct.put(key, value));
+                    registers.write(writes, put).await
+                };
+                self.sim.maybe_keep(put).await.unwrap_or(Ok(()))
+            }
             5 => {
                 let found = match call!(caller, direct.key_exists(key.clone())).await? {
                     true => EXISTS,
@@ -245,12 +253,14 @@ impl Registers {
             6..10 => self.get(client, key).await,
             10..14 => {
                 // Those of one client wait in its queue after a conflict.
-                let updates = (0..client.rng.range(1..=3))
-                    .map(|_| self.update(&caller, &direct, key.clone(), client.rng.next_u64()));
-                join_all(Vec::from_iter(updates))
-                    .await
-                    .into_iter()
-                    .collect()
+                let updates = (0..client.rng.range(1..=3)).map(|_| {
+                    let (registers, seed) = (self.clone(), client.rng.next_u64());
+                    let (caller, direct, key) = (caller.clone(), direct.clone(), key.clone());
+                    let update = async move { registers.update(&caller, &direct, key, seed).await };
+                    self.sim.maybe_keep(update)
+                });
+                let ended = join_all(Vec::from_iter(updates)).await;
+                ended.into_iter().flatten().collect()
             }
             14 => self.poll(client, key).await,
             _ => {

@@ -1,14 +1,17 @@
 //! An application that follows one range with one feed after the other, and judges their errors.
 //! Its batches are recorded, and compared when the run ends.
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
+use futures_util::future::maybe_done;
 use tikv_core::driver::Instant;
 use tikv_core::{ChangeFeed, Error, KeyRange, Result, Timestamp};
 
 use super::{Plan, collector, sleep_under_faults};
 use crate::check::feed::{CHANGE_OVERHEAD, FeedRecord};
 use crate::check::{CheckResult, Violation};
+use crate::sim::unpolled::draw_polls;
 use crate::sim::{CoveragePoint, Fault, Sim, SimDriver};
 use crate::workload::calls::{Caller, call, set, start};
 use crate::workload::recorded_client::RecordedClient;
@@ -73,8 +76,15 @@ impl Watcher {
             true => RecordedClient::without_timeout(sim, number),
             false => RecordedClient::new(sim, number),
         };
-        // For the metrics.
-        client.tune(sim.client_config());
+        let (mut config, limits) = (
+            sim.client_config(),
+            &mut sim.rng(&format!("limits of watcher {number}")),
+        );
+        if sim.has_unpolled_futures() && limits.bool() {
+            config.stores.max_in_flight = NonZeroU32::new(limits.log_uniform(4..=16) as u32);
+        }
+        // This also gives it metrics.
+        client.tune(config);
         let rng = &mut sim.rng(&format!("watcher {number}"));
         let few_changes = CHANGE_OVERHEAD * rng.log_uniform(1..=24) as usize + rng.index(600);
         let is_new = rng.below(4) == 0;
@@ -125,7 +135,8 @@ impl Watcher {
         }
     }
 
-    async fn start_companion(&mut self) -> Option<ChangeFeed> {
+    /// Returns the second feed, or its start if that is never polled again.
+    async fn start_companion(&mut self) -> Option<Box<dyn Send>> {
         if !self.has_companion {
             return None;
         }
@@ -138,7 +149,15 @@ impl Watcher {
             .max_bytes(max_bytes)
             .without_splits();
         // `call!` checks the error.
-        call!(caller, watch.into_future()).await.ok()
+        let mut start = Box::pin(maybe_done(async move {
+            call!(caller, watch.into_future()).await
+        }));
+        let polls = match self.sim.draw_unpolled() {
+            Some(mut rng) => draw_polls(&mut rng),
+            None => u64::MAX,
+        };
+        self.sim.cancel_after(polls, &mut start).await;
+        Some(Box::new(start))
     }
 
     /// Returns no result if the call was dropped.

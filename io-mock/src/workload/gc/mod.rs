@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tikv_core::{Barrier, Error, Key, KeyRange, Progress, Result, codec};
 
 use super::calls::{Caller, call, set, start};
@@ -306,9 +307,13 @@ fn reused_barrier_name(client: &RecordedClient) -> Option<String> {
     (!may_be_late).then(|| format!("client {}", client.number()))
 }
 
-/// Sometimes tries to move the client's barrier to the current timestamp, and may cancel the call.
-/// Returns whether the call succeeded. Otherwise the barrier must still protect its old timestamp.
-async fn maybe_move_barrier(client: &mut RecordedClient) -> bool {
+/// Sometimes tries to move the client's barrier to the current timestamp, and may cancel the call
+/// or leave it in `kept`. Returns whether the call succeeded. Otherwise the barrier must still
+/// protect its old timestamp.
+async fn maybe_move_barrier(
+    client: &mut RecordedClient,
+    kept: &mut Option<BoxFuture<'static, Result<Barrier>>>,
+) -> bool {
     let sim = client.sim().clone();
     let Some(name) = reused_barrier_name(client) else {
         return false;
@@ -321,11 +326,15 @@ async fn maybe_move_barrier(client: &mut RecordedClient) -> bool {
     let client = client.client().await;
     let gc = client.gc();
     let caller = Caller::without_timeout(&sim);
-    let move_barrier = async {
+    let mut move_barrier = Box::pin(async move {
         let now = call!(caller, client.current_timestamp()).await?;
         call!(caller, gc.barrier(&name, now, BARRIER_TTL)).await
-    };
-    matches!(sim.cancel_after(polls, move_barrier).await, Some(Ok(_)))
+    });
+    let ended = sim.cancel_after(polls, &mut move_barrier).await;
+    if ended.is_none() && sim.has_unpolled_futures() {
+        *kept = Some(move_barrier);
+    }
+    matches!(ended, Some(Ok(_)))
 }
 
 async fn set_barrier(client: &mut RecordedClient, txn: &RecordedTransaction) -> Result<Barrier> {
@@ -349,7 +358,8 @@ async fn run_long_transaction(client: &mut RecordedClient) -> CheckResult {
         0 => None,
         _ => set_barrier(client, &txn).await.ok(),
     };
-    if barrier.is_some() && maybe_move_barrier(client).await {
+    let mut kept = None;
+    if barrier.is_some() && maybe_move_barrier(client, &mut kept).await {
         barrier = None;
     }
 

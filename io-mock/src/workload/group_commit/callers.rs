@@ -10,6 +10,7 @@ use super::{Run, is_counter, key};
 use crate::check::Violation;
 use crate::check::linearizable::RegisterOp;
 use crate::check::shared_commits::{CallEnd, count_of, unpadded};
+use crate::sim::unpolled::Pause;
 use crate::sim::{SimDriver, SimRng};
 use crate::workload::calls::{Caller, call};
 use crate::workload::errors::Given;
@@ -69,9 +70,7 @@ impl<'a> Callers<'a> {
             if let Some(timeout) = timeout {
                 call.client = call.client.with_timeout(timeout);
             }
-            // A call can't return in time while it is not polled.
-            let checked_timeout = if is_paused { None } else { timeout };
-            call.caller = Caller::new(sim, &self.driver, checked_timeout);
+            call.caller = Caller::new(sim, &self.driver, timeout);
 
             if let Some(Err(Error::Undetermined(commit))) = self.drive(call, is_paused, rng).await
                 && let Some(token) = commit.token()
@@ -84,13 +83,8 @@ impl<'a> Callers<'a> {
         }
     }
 
-    /// Polls a call. Returns `None` if it was dropped.
-    async fn drive(
-        &self,
-        call: KeyCall<'_>,
-        is_paused: bool,
-        rng: &mut SimRng,
-    ) -> Option<Result<()>> {
+    /// Polls a call. Returns `None` if it was dropped, or is never polled again.
+    async fn drive(&self, call: KeyCall, is_paused: bool, rng: &mut SimRng) -> Option<Result<()>> {
         let sim = &self.run.sim;
         let time = self.run.draw_time(rng, 32);
         let mut call = Box::pin(call.run_random_operation(is_paused));
@@ -98,10 +92,13 @@ impl<'a> Callers<'a> {
             // Both numbers are always drawn, so that recorded seeds keep their runs.
             let drawn_polls = rng.below(4);
             let polls = if rng.below(2) == 0 { 0 } else { drawn_polls };
-            if let Some(ended) = sim.cancel_after(polls, &mut call).await {
+            if let Some(ended) = sim.pause(Pause { polls, time }, &mut call).await {
                 return Some(ended);
             }
-            sim.sleep(time).await;
+            if sim.has_unpolled_futures() && rng.bool() {
+                sim.keep(Box::new(call));
+                return None;
+            }
         }
         match rng.below(12) {
             0 => sim.within(time, call).await,
@@ -123,11 +120,11 @@ impl<'a> Callers<'a> {
     }
 
     /// Records the start of a call.
-    fn begin_call(&self, number: u64) -> KeyCall<'a> {
+    fn begin_call(&self, number: u64) -> KeyCall {
         let run = self.run;
         let sim = &self.run.sim;
         KeyCall {
-            run,
+            run: run.clone(),
             caller: Caller::new(sim, &self.driver, None),
             client: self.client.clone(),
             number,
@@ -145,8 +142,8 @@ impl Run {
 }
 
 /// One call on one key.
-struct KeyCall<'a> {
-    run: &'a Run,
+struct KeyCall {
+    run: Run,
     caller: Caller,
     client: TransactionClient,
     /// The number of its key.
@@ -157,7 +154,7 @@ struct KeyCall<'a> {
     size: usize,
 }
 
-impl KeyCall<'_> {
+impl KeyCall {
     async fn run_random_operation(mut self, is_paused: bool) -> Result<()> {
         let kind = self.below(16);
         let is_register = !is_counter(self.number);

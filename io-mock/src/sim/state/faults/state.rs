@@ -27,6 +27,9 @@ pub(crate) struct FaultState {
     pub(crate) partitions: BTreeMap<ClientId, AimedPartition>,
     /// Whether GC lets barriers expire in the time that it skips, and removes versions at once.
     pub(crate) is_gc_abrupt: bool,
+    /// Whether the callers of a built-in workload keep futures that they do not poll.
+    #[cfg_attr(not(feature = "workloads"), allow(dead_code))]
+    pub(crate) has_unpolled_futures: bool,
     /// Until when each store is overloaded.
     pub(crate) busy_until: BTreeMap<StoreId, Instant>,
     /// Until when each disk is full.
