@@ -67,6 +67,7 @@ pub(crate) mod real_driver;
 mod recovery;
 mod repeats;
 mod report;
+pub(crate) mod reported_locks;
 mod rng;
 pub(crate) mod runtime;
 mod seeded_run;

@@ -13,6 +13,7 @@ use crate::sim::client_id::ClientId;
 use crate::sim::context::Sim;
 use crate::sim::fault_plan::list::Faults;
 use crate::sim::lock_expiry::{LockExpiry, held_locks};
+use crate::sim::reported_locks::ReportedLocks;
 use crate::sim::runtime::driver::SimDriver;
 use crate::sim::state::Phase;
 use crate::sim::state::transport::batch_stream::WRITER;
@@ -69,6 +70,25 @@ impl Sim {
         let state = self.shared.lock();
         let lock_expiry = state.lock_expiry.as_ref();
         lock_expiry.map_or(Ok(()), LockExpiry::result)
+    }
+
+    /// Records from now on what the reasons for errors are compared with. The responses to real
+    /// drivers do not pass the simulator's transport.
+    pub(crate) fn watch_reasons(&self) {
+        if !self.has_real_drivers() {
+            self.shared.lock().reported_locks = Some(ReportedLocks::default());
+        }
+    }
+
+    /// Whether the reasons for errors are [watched](Self::watch_reasons).
+    pub(crate) fn knows_reasons(&self) -> bool {
+        self.shared.lock().reported_locks.is_some()
+    }
+
+    /// The last time at which a response has reported this lock to a client.
+    pub(crate) fn last_report_of_lock(&self, key: &Key, holder: Timestamp) -> Option<Instant> {
+        let state = self.shared.lock();
+        state.reported_locks.as_ref()?.last_report(key, holder)
     }
 
     /// The locked keys with the start timestamps of their transactions, also those in the memory of

@@ -14,9 +14,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use tikv_core::driver::Instant;
 use tikv_core::{Error, ErrorKind, Result};
 
 use super::errors::{Called, Given};
+use super::reasons::FailedCall;
 use super::refusals::{self, Servers};
 use crate::check::Violation;
 use crate::cluster::version::Feature;
@@ -71,6 +73,7 @@ pub(super) struct Caller {
     /// The failed calls in the metrics of the client, if it has any.
     failures: Option<Arc<AtomicU64>>,
     given: Given,
+    has_retries: bool,
 }
 
 impl Caller {
@@ -88,6 +91,7 @@ impl Caller {
             timeout: None,
             failures: None,
             given: Given::Nothing,
+            has_retries: true,
         }
     }
 
@@ -96,6 +100,14 @@ impl Caller {
         Caller {
             given: given.into(),
             ..self.clone()
+        }
+    }
+
+    /// Returns the caller of a client with this value of `with_retries`.
+    pub(super) fn with_retries(self, has_retries: bool) -> Self {
+        Caller {
+            has_retries,
+            ..self
         }
     }
 
@@ -135,7 +147,7 @@ impl Caller {
             }
             match &result {
                 Ok(_) => self.sim.note_call(method),
-                Err(error) => self.check_error(called, error, servers),
+                Err(error) => self.check_error(called, began, error, servers),
             }
             self.check_count(called, result.as_ref().err(), counted);
             result
@@ -151,7 +163,7 @@ impl Caller {
         }
     }
 
-    fn check_error(&self, call: Called, error: &Error, servers: Option<Servers>) {
+    fn check_error(&self, call: Called, began: Instant, error: &Error, servers: Option<Servers>) {
         let real = self.sim.on_real_cluster();
         if let (
             Error::SnapshotTooOld {
@@ -186,7 +198,19 @@ impl Caller {
             _ if real.is_some() && error.kind() == ErrorKind::Server && !error.is_temporary() => {
                 "permanent error of a server"
             }
-            _ if call.may_fail_with(error) => return,
+            _ if call.may_fail_with(error) => {
+                let failed = FailedCall {
+                    sim: &self.sim,
+                    called: call,
+                    began,
+                    timeout: self.timeout(),
+                    has_retries: self.has_retries,
+                };
+                let Some(rule) = failed.violated_rule(error) else {
+                    return;
+                };
+                rule
+            }
             _ => "unexpected error",
         };
         let detail = format!("`{}::{}` failed: {error}", call.receiver, call.name);

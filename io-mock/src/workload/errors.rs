@@ -2,6 +2,7 @@
 //!
 //! The workloads make no wrong calls, and the servers send no wrong responses. So faults and other
 //! transactions are the only causes of errors, unless a workload says otherwise with [`Given`].
+//! `reasons` checks that the cause of an error has happened.
 
 use std::ops::RangeInclusive;
 
@@ -35,6 +36,10 @@ pub(super) enum Given {
     KeyspaceGc,
     /// The value exceeds `txn.max_entry_bytes`.
     OversizedValue,
+    /// The request is for a kind of replica that the cluster does not have.
+    MissingReplica,
+    /// A clone of the transaction may end it, and the workload checks that it has.
+    EndedTransaction,
     /// The call is wrong on purpose, and the workload compares its error.
     Mistake,
 }
@@ -102,6 +107,11 @@ impl Called {
     /// Whether the call commits a transaction.
     pub(super) fn commits(self) -> bool {
         (self.receiver, self.name) == ("Transaction", "commit") || self.is_whole_transaction()
+    }
+
+    /// Whether the call may return the error of an earlier flush or lock call of its transaction.
+    pub(super) fn reports_earlier_errors(self) -> bool {
+        self.given == Given::Pipelined
     }
 
     fn is_whole_transaction(self) -> bool {

@@ -101,6 +101,7 @@ mod progress;
 pub mod queues;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod raw_register;
+mod reasons;
 mod recorded_client;
 mod recorded_transaction;
 mod refusals;
@@ -396,6 +397,7 @@ impl Workload {
         if !matches!(self, Workload::Progress | Workload::SickServer) {
             sim.watch_lock_expiry();
         }
+        sim.watch_reasons();
         healing::keep_survivors(&sim);
         self.work(sim.clone()).await?;
         sim.check_lock_expiry()?;

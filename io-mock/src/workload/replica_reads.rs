@@ -226,8 +226,9 @@ async fn read(client: &mut RecordedClient) -> Result<()> {
     let timeout = is_limited.then_some(Duration::from_millis(millis));
     let source = timeout.map_or(source.clone(), |timeout| source.with_timeout(timeout));
     // Some of the reads with a timeout give up where they would back off.
-    let source = source.with_retries(!is_limited || !millis.is_multiple_of(4));
-    let caller = Caller::new(&sim, &driver, timeout);
+    let has_retries = !is_limited || !millis.is_multiple_of(4);
+    let source = source.with_retries(has_retries);
+    let caller = Caller::new(&sim, &driver, timeout).with_retries(has_retries);
     let (is_stale, age) = (rng.bool(), Duration::from_millis(rng.log_uniform(AGE_MS)));
 
     let id = sim.history().lock().begin(number, sim.now());

@@ -49,6 +49,7 @@ use crate::sim::lock_expiry::held_locks;
 use crate::sim::operations::{Kind, RunningOperations, StreamSlot, WaitReason, Waiter};
 use crate::sim::protocol_checks::ProtocolChecks;
 use crate::sim::repeats::Repeats;
+use crate::sim::reported_locks::ReportedLocks;
 use crate::sim::rng::SimRng;
 use crate::sim::state::clients::Clients;
 use crate::sim::state::event_queue::EventQueue;
@@ -101,6 +102,8 @@ pub(crate) struct SimState {
     pub(crate) repeats: Repeats,
     /// `None` unless a workload runs without faults.
     pub(crate) lock_expiry: Option<LockExpiry>,
+    /// `None` unless a built-in workload runs.
+    pub(crate) reported_locks: Option<ReportedLocks>,
     pub(crate) client_history: ClientHistory,
     pub(crate) fault_events: FaultEvents,
     /// Replies for the executor to hand out.
@@ -200,6 +203,7 @@ impl SimState {
             protocol_checks: ProtocolChecks::default(),
             repeats: Repeats::default(),
             lock_expiry: None,
+            reported_locks: None,
             client_history: ClientHistory::default(),
             fault_events: FaultEvents::new(
                 config.seed,

@@ -13,6 +13,7 @@ use super::options::{Common, LABELS, TASK, has_read_options, patience};
 use super::regions::check_cover;
 use crate::cluster::commands::coprocessor_plugin::{CoprocessorPlugin, PluginRequest};
 use crate::workload::calls::{call, set};
+use crate::workload::errors::Given;
 
 /// The type of a request with a plan.
 const DAG: i64 = 103;
@@ -218,6 +219,7 @@ pub(super) async fn to_tiflash(admin: &mut Admin) -> Result<()> {
         ..Default::default()
     });
     let request = set!(admin.sim, request.to_tiflash(&region, |_| true));
+    let caller = caller.given(Given::MissingReplica);
     match call!(caller, request.into_future()).await {
         Err(Error::NoReplica { .. }) => {}
         reply => admin.expect("`to_tiflash`", Some(reply?.message), None),

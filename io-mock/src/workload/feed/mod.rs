@@ -46,6 +46,8 @@ use crate::sim::{Fault, Faults, SeededRun, Sim, SimConfig, SimRng};
 const KEYSPACE: &str = "tenant";
 /// The oldest stores on which a client starts a feed.
 pub(super) const FIRST_WITH_FEEDS: ServerVersion = ServerVersion::release(8, 5, 4);
+/// A temporary error of a feed "means that a region or PD was unavailable for 40 s or more".
+pub(super) const UNAVAILABLE_MIN: Duration = Duration::from_secs(40);
 /// The duration of the faults in runs with GC, which removes versions only after 100 s.
 const GC_RUN: Duration = Duration::from_secs(300);
 /// Longer than any fault keeps a client from PD, and short enough for old barriers to expire.

@@ -8,7 +8,7 @@ use futures_util::future::maybe_done;
 use tikv_core::driver::Instant;
 use tikv_core::{ChangeFeed, Error, KeyRange, Result, Timestamp};
 
-use super::{Plan, collector, sleep_under_faults};
+use super::{Plan, UNAVAILABLE_MIN, collector, sleep_under_faults};
 use crate::check::feed::{CHANGE_OVERHEAD, FeedRecord};
 use crate::check::{CheckResult, Violation};
 use crate::sim::unpolled::draw_polls;
@@ -46,6 +46,8 @@ pub(super) struct Watcher {
     feed_lifetime: Duration,
     /// The start of the next feed; `None` for the present.
     resume_at: Option<Timestamp>,
+    /// The time at which the start of its last feed began.
+    started_at: Instant,
     /// The starts and the checkpoints of all its feeds.
     checkpoints: Vec<Timestamp>,
     pub(super) feeds: Vec<FeedRecord>,
@@ -101,6 +103,7 @@ impl Watcher {
             pause_percent: [0, 5, 30][rng.index(3)],
             feed_lifetime: sim.config().fault_duration * 4 / rng.log_uniform(1..=32) as u32,
             resume_at: (!is_new).then(|| plan.starts[rng.index(plan.starts.len())]),
+            started_at: sim.now(),
             checkpoints: plan.starts.to_vec(),
             feeds: Vec::new(),
             plan: plan.clone(),
@@ -127,7 +130,7 @@ impl Watcher {
                     let time = self.sim.config().fault_duration / 10;
                     sleep_under_faults(&self.sim, self.plan.faults_end, time).await;
                 }
-                Some(Err(error)) => self.on_error(&error, self.resume_at)?,
+                Some(Err(error)) => self.on_start_error(&error)?,
                 None => {}
             }
             let time = self.client.rng.duration(Duration::ZERO..=DOWNTIME_MAX);
@@ -194,6 +197,7 @@ impl Watcher {
             watch = set!(sim, watch.barrier(&name, self.plan.barrier_ttl));
         }
         driver.take_feed_bytes_max();
+        self.started_at = sim.now();
         let started = sim.maybe_cancel(call!(caller, watch.into_future())).await;
         (driver, started)
     }
@@ -355,6 +359,18 @@ impl Watcher {
         Ok(())
     }
 
+    fn on_start_error(&mut self, error: &Error) -> CheckResult {
+        // "PD or a region was not available within the budget or the client's timeout." `call!`
+        // checks the time. `progress` checks that one unreachable region is not enough.
+        if matches!(error, Error::Unavailable(_) | Error::DeadlineExceeded(_))
+            && self.may_have_faults()
+        {
+            self.sim.log(|| format!("{} fails: {error}", self.name()));
+            return Ok(());
+        }
+        self.on_error(error, self.resume_at)
+    }
+
     /// Checks an error that both the start of a feed and the feed can have.
     fn on_error(&mut self, error: &Error, checkpoint: Option<Timestamp>) -> CheckResult {
         self.sim.log(|| format!("{} fails: {error}", self.name()));
@@ -370,7 +386,12 @@ impl Watcher {
                 collector::safe_point(&self.sim) > checkpoint.unwrap_or(*start_ts).max(*start_ts)
             }
             _ if error.is_keyspace_disabled() => faults.contains(Fault::KeyspaceDisabled),
-            _ => error.is_temporary() && self.may_have_faults(),
+            // The limit of the client is not the fault of a region.
+            Error::TooManyRequests { .. } => false,
+            _ => {
+                let age = self.sim.now().since(self.started_at);
+                error.is_temporary() && self.may_have_faults() && age >= UNAVAILABLE_MIN
+            }
         };
         match is_justified {
             true => Ok(()),

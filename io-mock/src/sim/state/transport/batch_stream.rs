@@ -656,6 +656,9 @@ impl SimState {
             {
                 self.protocol_checks
                     .on_response(now, client, taken.asked, response);
+                if let Some(locks) = &mut self.reported_locks {
+                    locks.on_response(now, response);
+                }
                 let times = (taken.asked.sent, now);
                 self.client_history.on_response(
                     times,

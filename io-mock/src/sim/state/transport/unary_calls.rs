@@ -322,6 +322,9 @@ impl SimState {
                 };
                 self.protocol_checks
                     .on_response(self.now, call.client, asked, response);
+                if let Some(locks) = &mut self.reported_locks {
+                    locks.on_response(self.now, response);
+                }
                 let times = (call.sent, self.now);
                 self.client_history.on_response(
                     times,
