@@ -69,6 +69,7 @@ impl Called {
     /// `Unsupported`.
     pub(super) fn may_fail_with(self, error: &Error) -> bool {
         match error {
+            Error::TransactionEnded if self.given == Given::EndedTransaction => true,
             Error::TransactionEnded | Error::AssertionFailed(_) => self.given == Given::Mistake,
             Error::Unsupported(_)
             | Error::Panicked { .. }

@@ -21,7 +21,8 @@
 //!   transactions.
 //! - `progress`: callers that compete for a key, beside a server in trouble. Checks: none starves
 //!   or waits for a server that it does not need; timeouts hold; overload gives definite errors;
-//!   calls end soon after a recovery.
+//!   calls end soon after a recovery; a call that is not polled blocks no other; each wait and each
+//!   error of `transact` and of a feed has a reason; barriers are renewed.
 //! - `queues`: put items in and take them out under pessimistic locks. Checks: each item is taken
 //!   once, in its order; all rules for transactions.
 //! - `raw_register`: raw reads, writes and deletions. Checks: all rules for raw calls.

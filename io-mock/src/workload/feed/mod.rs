@@ -223,7 +223,7 @@ async fn prepare(sim: &Sim, rng: &mut SimRng) -> Result<Plan, Violation> {
 }
 
 /// Otherwise a third of the runs would only see that feeds are refused.
-fn upgrade_stores_without_feeds(sim: &Sim) {
+pub(super) fn upgrade_stores_without_feeds(sim: &Sim) {
     sim.log(|| format!("older stores start as {FIRST_WITH_FEEDS}"));
     sim.with_cluster(|cluster, _| {
         for store in Vec::from_iter(cluster.store_ids()) {

@@ -14,6 +14,7 @@
 //! | `bookings` | serializable transactions that write to the range that they scan |
 //! | `overload` | calls that arrive faster than their key can be written |
 //! | `recovery` | calls that wait for a server that returns, or for locks that nobody releases |
+//! | `waits` | calls beside futures that are not polled, and the reasons for waits and errors |
 
 mod bookings;
 mod contention;
@@ -23,6 +24,7 @@ mod overload;
 mod recovery;
 mod situation;
 mod transfers;
+mod waits;
 
 use std::time::Duration;
 
@@ -71,7 +73,8 @@ pub(super) async fn run(sim: Sim) -> CheckResult {
     recovery::run(&sim).await?;
     let check = sim.check();
     check.protocol_checks()?;
-    check.clients_of_one_run()
+    check.clients_of_one_run()?;
+    waits::run(&sim).await
 }
 
 async fn connect(sim: &Sim) -> Result<TransactionClient, Violation> {
