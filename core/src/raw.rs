@@ -17,11 +17,11 @@ use tikv_proto::kvrpcpb;
 
 use crate::base::error::refusal::refused;
 use crate::base::{
-    Counted, Error, Key, KeyRange, KvPair, Mutex, ProtocolConfig, Result, Timestamp, Undetermined,
-    Value, sorted_keys,
+    Error, Key, KeyRange, KvPair, Mutex, ProtocolConfig, Result, Timestamp, Undetermined, Value,
+    sorted_keys,
 };
 use crate::call::Call;
-use crate::cluster::{Cluster, LookupKey};
+use crate::cluster::{Cluster, LookupKey, QueuedWrite};
 use crate::dispatch::{
     BatchWork, CheckedStore, Failed, FanOutMetrics, FanOutPolicy, KeyWork, Page, RequestKind,
     ScanCursor, SendOptions, StoreRequirement, fan_out, index_of, key_of, require, response_to,
@@ -29,7 +29,6 @@ use crate::dispatch::{
 };
 use crate::plant;
 use crate::routing::CachedRegion;
-use crate::task::counted_until_woken;
 use crate::txn::key_error::KeyFailure;
 use crate::wire::{Command, Response};
 
@@ -229,7 +228,7 @@ impl Raw<'_> {
         let options = self.write_options();
         let lookup = LookupKey::At(key);
         let sending = pin!(send_to(self.cluster, call, lookup, &options, request));
-        let sent = counted_until_woken(queued, sending).await;
+        let sent = queued.during(sending).await;
         self.put_result(sent.map(|(_, response)| response))
     }
 
@@ -250,14 +249,13 @@ impl Raw<'_> {
         let options = self.write_options();
         let lookup = LookupKey::At(key);
         let sending = pin!(send_to(self.cluster, call, lookup, &options, request));
-        let sent = counted_until_woken(queued, sending).await;
+        let sent = queued.during(sending).await;
         let (_, response) = sent.map_err(|failed| self.write_failed(failed))?;
         refused(&response.error)
     }
 
-    /// Counts the bytes of a write against `requests.max_queued_bytes`. A raw write has no task, so
-    /// it must keep them only [until it is woken](counted_until_woken).
-    fn admit(&self, bytes: usize) -> Result<Counted> {
+    /// Counts the bytes of a write against `requests.max_queued_bytes`.
+    fn admit(&self, bytes: usize) -> Result<QueuedWrite> {
         self.cluster.background.admit_write(bytes)
     }
 
@@ -354,7 +352,7 @@ impl Raw<'_> {
         let options = self.write_options();
         let lookup = LookupKey::At(key);
         let sending = pin!(send_to(self.cluster, call, lookup, &options, request));
-        let sent = counted_until_woken(queued, sending).await;
+        let sent = queued.during(sending).await;
         let (_, response) = sent.map_err(|failed| self.write_failed(failed))?;
         refused(&response.error)?;
         Ok(Swap {
@@ -426,7 +424,7 @@ impl Raw<'_> {
         };
         let queued = self.admit(pairs.iter().map(work.weight).sum())?;
         let sending = pin!(self.in_batches(call, &work, pairs.len(), BATCH_BYTES));
-        let done = counted_until_woken(queued, sending).await;
+        let done = queued.during(sending).await;
         done.map_err(|failed| self.write_failed(failed))
     }
 
@@ -455,7 +453,7 @@ impl Raw<'_> {
         };
         let queued = self.admit(keys.iter().map(|key| key.len()).sum())?;
         let sending = pin!(self.in_batches(call, &work, keys.len(), limit));
-        let done = counted_until_woken(queued, sending).await;
+        let done = queued.during(sending).await;
         done.map_err(|failed| self.write_failed(failed))
     }
 

@@ -6,7 +6,7 @@ use std::fmt;
 use futures_util::StreamExt;
 
 use super::Call;
-use crate::base::{Error, Mutex, TransportError, Why, boxed};
+use crate::base::{Counted, Error, Mutex, TransportError, Why, boxed};
 use crate::driver::{ResponseStream, Rpc};
 use crate::task::{counted_until_woken, until};
 use crate::wire::Response;
@@ -45,11 +45,11 @@ impl Call<'_> {
     pub(super) async fn first_response(
         &mut self,
         rpc: Rpc<'_>,
+        in_flight: Option<Counted>,
     ) -> Result<Response, TransportError> {
         let stream_rest = self.call_options.stream_rest.as_deref();
         // Closes the stream of the previous attempt.
         drop(stream_rest.and_then(StreamRest::take));
-        let in_flight = self.in_flight.take();
         let receiving = boxed(self.open_and_receive(rpc));
         let received = match in_flight {
             Some(in_flight) => counted_until_woken(in_flight, receiving).await,

@@ -39,8 +39,7 @@ use futures_util::future::Either;
 
 use crate::backoff::Backoffer;
 use crate::base::{
-    Counted, Error, Instant, LastCause, ProtocolConfig, Result, Timestamp, TransportError, Why,
-    boxed,
+    Error, Instant, LastCause, ProtocolConfig, Result, Timestamp, TransportError, Why, boxed,
 };
 use crate::driver::io::{stream_reply, timestamp_reply};
 use crate::driver::perform::{NoReroute, Perform, Reroute};
@@ -90,8 +89,6 @@ pub(crate) struct Call<'a> {
     pub(crate) rows_requested: u32,
     /// Keeps the lock requests open that time out.
     late_requests: Option<&'a LateRequests>,
-    /// The share of `stores.max_in_flight` for the next request, which keeps it until its reply.
-    pub(crate) in_flight: Option<Counted>,
     /// Dropped when the call ends.
     guard: Option<Box<dyn Send + Sync>>,
 }
@@ -123,7 +120,6 @@ impl<'a> Call<'a> {
             row_limit: RowLimit::NONE,
             rows_requested: 0,
             late_requests: None,
-            in_flight: None,
             guard: None,
         }
     }
@@ -176,7 +172,6 @@ impl<'a> Call<'a> {
     pub(crate) fn split(&self) -> Self {
         Call {
             backoff: self.backoff.split(),
-            in_flight: None,
             guard: None,
             ..*self
         }
@@ -296,7 +291,8 @@ impl<'a> Call<'a> {
     ) -> impl Future<Output = Result<Response, TransportError>> + Send {
         async move {
             if let Command::CoprocessorStream(_) = rpc.command {
-                return boxed(self.first_response(rpc)).await;
+                let in_flight = reroute.and_then(Reroute::take_in_flight);
+                return boxed(self.first_response(rpc, in_flight)).await;
             }
             rpc = self.begin_attempt(rpc);
             if let Some(observers) = self.observers() {
@@ -332,7 +328,6 @@ impl<'a> Call<'a> {
         );
         let sent_flag = takes_locks.then_some(has_sent_locks);
         let sending = io.perform(Action::Send(rpc)).rerouted_by(reroute);
-        let sending = sending.counted(self.in_flight.take());
         Either::Right(sending.noting_sent(sent_flag).watched(backoff))
     }
 

@@ -6,9 +6,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Poll, Waker};
 
+use futures_util::FutureExt;
+use futures_util::future::Either;
+
 use crate::base::error::limit;
 use crate::base::{Counted, Gauge, Mutex, OnDrop, ProtocolConfig, Result};
-use crate::task::ByteLimit;
+use crate::task::{ByteLimit, counted_until_woken};
+
+/// Writes may keep their bytes without polls while they use at most this share of the limit. That
+/// saves each of them an allocation, and delays no other write.
+const RESERVE_DIVISOR: usize = 16;
 
 /// The background work of one client.
 pub(crate) struct Background {
@@ -40,6 +47,30 @@ struct BackgroundState {
 /// Counts a task as running until it is dropped.
 pub(crate) struct BackgroundTask(Arc<Mutex<BackgroundState>>);
 
+/// The bytes of a write that has no task.
+pub(crate) struct QueuedWrite {
+    counted: Counted,
+    /// Whether all queued bytes were within the [reserve](RESERVE_DIVISOR) when these were added.
+    is_in_reserve: bool,
+}
+
+impl QueuedWrite {
+    /// Keeps the bytes while `write` runs. Beyond the reserve, it keeps them only [until it is
+    /// woken](counted_until_woken), so that writes that are not polled can't use up the limit.
+    pub(crate) fn during<F: Future + Send + Unpin>(
+        self,
+        write: F,
+    ) -> impl Future<Output = F::Output> {
+        if !self.is_in_reserve {
+            return Either::Right(Box::pin(counted_until_woken(self.counted, write)));
+        }
+        Either::Left(write.map(move |output| {
+            drop(self.counted);
+            output
+        }))
+    }
+}
+
 impl Background {
     pub(crate) fn new(config: &ProtocolConfig) -> Self {
         Background {
@@ -66,9 +97,14 @@ impl Background {
 
     /// Counts the bytes of a new write that needs no background task. Fails with `TooManyRequests`
     /// if the limit of bytes is reached.
-    pub(crate) fn admit_write(&self, bytes: usize) -> Result<Counted> {
+    pub(crate) fn admit_write(&self, bytes: usize) -> Result<QueuedWrite> {
         self.check_bytes()?;
-        Ok(self.queue(bytes))
+        let counted = self.queue(bytes);
+        let is_in_reserve = self.bytes.count() <= self.bytes_max / RESERVE_DIVISOR;
+        Ok(QueuedWrite {
+            counted,
+            is_in_reserve,
+        })
     }
 
     fn check_bytes(&self) -> Result<()> {
@@ -194,7 +230,6 @@ impl Drop for BackgroundTask {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use futures_util::FutureExt;
 
     #[test]
     fn idle_waits_for_the_last_task_and_close_refuses_new_tasks() {

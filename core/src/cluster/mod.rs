@@ -56,7 +56,7 @@ use crate::base::Gauge;
 use crate::call::CallOptions;
 use crate::pd::PdClient;
 
-pub(crate) use background::{Background, BackgroundTask};
+pub(crate) use background::{Background, BackgroundTask, QueuedWrite};
 pub(crate) use causes::OVERDUE;
 pub(crate) use lock_waiters::LockWaiters;
 pub(crate) use oracle::TimestampSource;

@@ -26,7 +26,6 @@ impl<'d> Io<'d> {
             sent: None,
             watched: None,
             reroute: None,
-            in_flight: None,
         }
     }
 
@@ -44,7 +43,6 @@ impl<'d> Io<'d> {
             sent: None,
             watched: None,
             reroute: None,
-            in_flight: None,
         }
     }
 }
@@ -60,8 +58,6 @@ pub(crate) struct Perform<'a, 'd> {
     watched: Option<&'a Backoffer>,
     /// The sender that searches for a better route, until its search ends.
     reroute: Option<&'a dyn Reroute>,
-    /// The request's share of a limit, until the action starts.
-    in_flight: Option<Counted>,
 }
 
 /// The time without a response after which a request is overdue. If the driver sweeps four times
@@ -85,6 +81,12 @@ pub(crate) trait Reroute: Sync {
     /// request.
     fn keep_open(&self, _request: OpenRequest) -> bool {
         false
+    }
+
+    /// Takes the request's share of `stores.max_in_flight`. The request keeps it until the driver
+    /// replies, or until the sender stops waiting for that reply.
+    fn take_in_flight(&self) -> Option<Counted> {
+        None
     }
 }
 
@@ -144,12 +146,6 @@ impl<'a> Perform<'a, '_> {
         self
     }
 
-    /// Keeps `in_flight` until the driver replies, or this future stops waiting for the reply.
-    pub(crate) fn counted(mut self, in_flight: Option<Counted>) -> Self {
-        self.in_flight = in_flight;
-        self
-    }
-
     /// Passes the action to the driver.
     fn start(&mut self, action: Action<'a>, cx: &Context<'_>) {
         let io = self.io;
@@ -161,7 +157,7 @@ impl<'a> Perform<'a, '_> {
             cx.waker().wake_by_ref();
         }
         let is_watched = self.watched.is_some();
-        let in_flight = self.in_flight.take();
+        let in_flight = self.reroute.and_then(Reroute::take_in_flight);
         let (slot, responder) =
             ReplySlot::new(io.label, io.began(), is_watched, overdue_at, in_flight, cx);
         let (region, store) = match action {
@@ -323,8 +319,10 @@ impl Drop for Perform<'_, '_> {
             self.withdraw();
         }
         // A withdrawn request is no longer in this stage.
-        if let Stage::Started { ticket, .. } = self.stage {
-            self.detach();
+        if let Stage::Started { ticket, slot, .. } = &self.stage {
+            let ticket = *ticket;
+            slot.end_in_flight();
+            self.note_sent();
             self.io.with_driver(|driver| driver.cancel(ticket));
         }
     }

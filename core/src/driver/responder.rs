@@ -122,6 +122,8 @@ pub(crate) struct ReplySlot {
     began: Instant,
     /// Whether the call reports this wait if it becomes slow.
     is_watched: bool,
+    /// Whether the request has had a share of a limit.
+    is_counted: bool,
     /// Whether a [`SlowCallWatch`] has found the call slow.
     is_slow: AtomicBool,
     /// The time from which the sender looks for a better route. [`Instant::ZERO`] means at once,
@@ -158,6 +160,7 @@ impl ReplySlot {
             label,
             began,
             is_watched,
+            is_counted: in_flight.is_some(),
             is_slow: AtomicBool::new(false),
             overdue_at,
             is_overdue: AtomicBool::new(overdue_at == Instant::ZERO),
@@ -192,8 +195,11 @@ impl ReplySlot {
     }
 
     /// Ends the request's share of a limit before its reply.
+    #[inline]
     pub(super) fn end_in_flight(&self) {
-        self.state.lock().in_flight = None;
+        if self.is_counted {
+            self.state.lock().in_flight = None;
+        }
     }
 
     /// Stores the reply, which is `None` for a dropped responder, and wakes the waiting task.

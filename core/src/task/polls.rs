@@ -89,6 +89,7 @@ impl PollCheck {
         has_missed_poll
     }
 
+    #[inline]
     fn set(&self, call: CallState) {
         // The old state is dropped outside of the lock: its waker may own a task.
         let _old = std::mem::replace(&mut self.0.lock().call, call);
@@ -98,13 +99,18 @@ impl PollCheck {
 /// Awaits a future of a call, and reports its polls to the call's `check`, if it has one. Only
 /// during such a wait can a call miss a poll.
 pub(crate) fn poll_checked<F>(check: Option<&PollCheck>, future: F) -> PollChecked<'_, F> {
-    PollChecked { check, future }
+    PollChecked {
+        check,
+        future,
+        has_waited: false,
+    }
 }
 
 /// The future of [`poll_checked`].
 pub(crate) struct PollChecked<'a, F> {
     check: Option<&'a PollCheck>,
     future: F,
+    has_waited: bool,
 }
 
 impl<F: Future + Unpin> Future for PollChecked<'_, F> {
@@ -114,9 +120,12 @@ impl<F: Future + Unpin> Future for PollChecked<'_, F> {
         let Some(check) = self.check else {
             return self.future.poll_unpin(cx);
         };
-        check.set(CallState::Running);
+        if self.has_waited {
+            check.set(CallState::Running);
+        }
         let polled = self.future.poll_unpin(cx);
         if polled.is_pending() {
+            self.has_waited = true;
             check.set(CallState::Waiting(cx.waker().clone()));
         }
         polled

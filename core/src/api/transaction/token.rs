@@ -22,7 +22,7 @@ impl Transaction {
     /// You can take the token while a dropped lock call or statement is still running. If the
     /// transaction has no other locks, it releases the locks of that call or statement, and commits
     /// without locks. A pessimistic transaction that has locks, and has written other keys without
-    /// locking them, commits in two phases.
+    /// locking them or asking for a check, commits in two phases.
     ///
     /// ```
     /// # fn save(_: String) {}

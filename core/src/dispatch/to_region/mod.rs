@@ -95,6 +95,9 @@ struct Attempts<'a> {
     last_error: Option<Error>,
     /// Set once the current attempt has found a better route.
     better_route: Mutex<Option<Box<BetterRoute>>>,
+    /// The current attempt's share of `stores.max_in_flight`, until its request takes it. It is
+    /// boxed, since it would otherwise enlarge the future of every request.
+    in_flight: Option<Box<Mutex<Option<Counted>>>>,
     /// Whether the options of the call forbid its backoffs, or limit their time.
     has_limited_retries: bool,
     /// The number of earlier attempts that were kept open at other stores.
@@ -243,6 +246,7 @@ impl<'a> Attempts<'a> {
             first_read: None,
             last_error: None,
             better_route: Mutex::default(),
+            in_flight: None,
             kept_open: 0,
             when_overdue: WhenOverdue::of(command),
             access: if command.is_read() {
@@ -444,9 +448,11 @@ impl<'a> Attempts<'a> {
 
         let timeout = self.timeout(call);
         let deadline = call.request_deadline(now, timeout)?;
-        let in_flight = count_in_flight(call, target, command)?;
-        self.start_attempt(call, target, now)?;
-        call.in_flight = in_flight;
+        self.in_flight = {
+            let in_flight = count_in_flight(call, target, command)?;
+            self.start_attempt(call, target, now)?;
+            in_flight.map(|it| Box::new(Mutex::new(Some(it))))
+        };
 
         let result = {
             let time = self.execution_time(call, now, deadline);
@@ -482,7 +488,7 @@ impl<'a> Attempts<'a> {
         };
 
         // A request that an interceptor has refused has not taken its share.
-        call.in_flight = None;
+        self.in_flight = None;
         self.end_attempt(call);
         Ok(result)
     }

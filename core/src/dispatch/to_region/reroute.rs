@@ -14,7 +14,7 @@ use tikv_proto::metapb;
 
 use super::Attempts;
 use super::leaving::{RouteFacts, WhenOverdue};
-use crate::base::{BackoffKind, Error, Instant, Result, Why, boxed};
+use crate::base::{BackoffKind, Counted, Error, Instant, Result, Why, boxed};
 use crate::call::Call;
 use crate::cluster::{OVERDUE, ROUND_INTERVAL, ReadTest};
 use crate::driver::Io;
@@ -91,6 +91,10 @@ impl Reroute for Attempts<'_> {
             *self.better_route.lock() = Some(Box::new(BetterRoute::Known));
             address
         })
+    }
+
+    fn take_in_flight(&self) -> Option<Counted> {
+        self.in_flight.as_ref()?.lock().take()
     }
 
     fn keep_open(&self, request: OpenRequest) -> bool {

@@ -80,12 +80,17 @@ impl CallPermit {
     /// All shared permits together have at most `keys_max` keys, which bounds the requests in
     /// flight. The permit is exclusive if the call has more keys than that, or if `may_share`
     /// returns `false`. That function is called once no earlier permit is exclusive.
+    ///
+    /// If the future is dropped, another call with the same keys continues the wait.
     pub(super) async fn wait_for_keys(
         &mut self,
         keys: &[Key],
         keys_max: usize,
         may_share: impl FnOnce() -> bool,
     ) {
+        if self.is_shared() {
+            return self.reach_keys().await;
+        }
         self.reach_head().await;
         if keys.len() > keys_max || !may_share() {
             return self.call_order.wait_for_shared(0).await;

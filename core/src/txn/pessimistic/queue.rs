@@ -34,25 +34,26 @@ impl TxnLocks {
         let permit = self.call_order.enter();
         self.wait_for_permit(io, deadline, &[], permit.wait_exclusive())
             .await?;
-        self.unless_ended(permit)
+        self.check_open()?;
+        Ok(permit)
     }
 
-    /// As [`enter`](Self::enter), for a lock call on these sorted, distinct keys, which may run
-    /// together with calls on other keys. It also waits for the removal of their earlier locks.
-    pub(super) async fn enter_for_keys(
+    /// Waits until `permit` covers these sorted, distinct keys of a lock call, which may run together
+    /// with calls on other keys. It also waits for the removal of their earlier locks.
+    pub(super) async fn wait_for_keys(
         &self,
         io: &Io<'_>,
         call_options: &CallOptions,
+        permit: &mut CallPermit,
         keys: &[Key],
-    ) -> Result<CallPermit> {
-        let mut permit = self.call_order.enter();
+    ) -> Result<()> {
         let deadline = call_options.deadline(io.began());
-        let wait = self.permit_for_keys(&mut permit, call_options, keys);
+        let wait = self.permit_for_keys(permit, call_options, keys);
         self.wait_for_permit(io, deadline, keys, wait).await?;
         if self.is_releasing() && !self.table().has_ended() {
             self.until_released(io, call_options, keys).await?;
         }
-        self.unless_ended(permit)
+        Ok(())
     }
 
     /// Waits, without a deadline, until `permit` covers these distinct keys.
@@ -69,11 +70,11 @@ impl TxnLocks {
         permit.wait_for_keys(keys, keys_max, may_share).await;
     }
 
-    fn unless_ended(&self, permit: CallPermit) -> Result<CallPermit> {
+    pub(super) fn check_open(&self) -> Result<()> {
         if self.table().has_ended() {
             return Err(Error::TransactionEnded);
         }
-        Ok(permit)
+        Ok(())
     }
 
     /// Awaits `acquire`, the wait for the permit of a call that locks these sorted keys.

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures_util::FutureExt;
+
 use super::batch::LockCall;
 use super::call::{LockProgress, Wanted};
 use super::call_order::CallPermit;
@@ -56,11 +58,30 @@ struct LockCallTask {
 struct AbandonOnDrop(Arc<LockCall>);
 
 impl QueuedLockCall {
-    /// Waits for the permit, and passes it to the call's task.
-    async fn start(self, io: &Io<'_>) -> Result<StartedLockCall> {
+    /// Takes the permit if it is free. Returns whether [`start`](Self::start) can follow without
+    /// any wait.
+    fn may_start_at_once(&self, permit: &mut CallPermit) -> bool {
+        // A call with a read timestamp may have to wait for PD. Each call of a statement has one.
+        if self.is_in_statement || self.options.read_at().is_some() {
+            return false;
+        }
+        let locks = &self.locks;
+        let acquire = locks.permit_for_keys(permit, &self.call_options, &self.keys);
+        acquire.now_or_never().is_some() && !locks.is_releasing()
+    }
+
+    async fn wait_and_start(self, io: &Io<'_>, mut permit: CallPermit) -> Result<StartedLockCall> {
+        self.locks
+            .wait_for_keys(io, &self.call_options, &mut permit, &self.keys)
+            .await?;
+        self.start(io, permit).await
+    }
+
+    /// Plans the call, and passes its permit to its task.
+    async fn start(self, io: &Io<'_>, permit: CallPermit) -> Result<StartedLockCall> {
         let locks = &self.locks;
         let call_options = &self.call_options;
-        let permit = locks.enter_for_keys(io, call_options, &self.keys).await?;
+        locks.check_open()?;
 
         // Earlier calls may have locked some of the keys meanwhile.
         let joins_statement = self.is_in_statement && !permit.is_shared();
@@ -149,12 +170,21 @@ impl TxnLocks {
             began,
         };
         // Later calls of the transaction wait for this one until its task has ended.
-        let started = attached(io, async move |io| queued.start(&io).await);
+        let mut permit = self.call_order.enter();
+        let started = if queued.may_start_at_once(&mut permit) {
+            io.expect_wait(true);
+            queued.start(io, permit).await
+        } else {
+            boxed(attached(io, async move |io| {
+                queued.wait_and_start(&io, permit).await
+            }))
+            .await
+        };
         let StartedLockCall {
             planned,
             options,
             task,
-        } = started.await?;
+        } = started?;
 
         let locked = match task {
             Ok(Some(task)) => task.results(io).await,

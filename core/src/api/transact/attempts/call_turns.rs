@@ -207,6 +207,7 @@ impl<'a> CallTurns<'a> {
         }
     }
 
+    #[inline]
     fn new_claim(&mut self, lane: Lane, keys: TurnKeys, retries: &Retries, now: Instant) -> Claim {
         Claim {
             keys,
