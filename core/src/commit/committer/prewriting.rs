@@ -103,9 +103,15 @@ impl Committer {
         if failure.as_ref().is_some_and(Error::is_retryable) {
             return failure;
         }
-        failed_assertion
-            .or_else(|| self.refuted_assertion())
-            .or(failure)
+        // If a key is both inserted and asserted to exist, only TiKV knows which of them is false.
+        let refuted = self.refuted_assertion();
+        if let (Some(Error::KeyExists { key }), Some(Error::AssertionFailed(failed))) =
+            (&failure, &refuted)
+            && failed.key == *key
+        {
+            return failure;
+        }
+        failed_assertion.or(refuted).or(failure)
     }
 
     /// Determines the outcome of failed prewrites whose lost attempts may have committed, from the
