@@ -1,5 +1,5 @@
-//! Random lock calls of one transaction that run together, while statements begin and end. The
-//! model makes its calls one after the other, so it can't find these faults.
+//! Random lock calls of one transaction that run together, while statements begin and end, and
+//! requests are late. The reference of the model has no rules for those.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -34,6 +34,8 @@ struct Promised {
     to_the_attempt: Keys,
     /// The keys of all calls that were not refused.
     possible: Keys,
+    /// The keys that another transaction has begun to write.
+    of_others: Keys,
     /// Changes whenever an attempt ends.
     attempt: u32,
 }
@@ -130,6 +132,7 @@ impl Case<'_> {
 
     fn write_as_other(&mut self) {
         let (key, other, deletes) = (self.keys[self.rng.index(4)], self.other, self.rng.bool());
+        self.promised.borrow_mut().of_others.insert(key);
         let write = async move {
             let txn = other.begin_pessimistic().await?;
             txn.lock_keys([key]).no_wait().await?;
@@ -164,10 +167,14 @@ impl Case<'_> {
         let is_lock = matches!(kind, Lock | OnlyIfExists | AtTimestamp);
         let is_of_attempt = is_lock && keys.len() == 1 && self.statement.is_some();
         let drop_after = [WAY * rng.below(4) as u32, 1_000 * SECOND][usize::from(rng.below(8) > 0)];
-        let (attempt, has_faults) = (promised.borrow().attempt, self.has_faults);
+        let (attempt, has_faults, held) = (promised.borrow().attempt, self.has_faults, self.held);
+        // The first rows are written after the transaction has begun.
+        let is_newer =
+            kind == AtTimestamp && [0, 2].iter().any(|it| keys.contains(&self.keys[*it]));
         let call = async move {
             let result = sim.within(drop_after, lock(txn, kind, keys.clone())).await;
             let mut promised = promised.borrow_mut();
+            let is_contended = !keys.is_disjoint(&promised.of_others);
             match result {
                 None => promised.possible.extend(keys),
                 Some(Ok(keys)) => {
@@ -178,12 +185,22 @@ impl Case<'_> {
                         promised.to_the_attempt.extend(keys);
                     }
                 }
-                Some(Err(Error::Locked(_) | Error::WriteConflict(_))) => {}
-                Some(Err(Error::InvalidArgument { .. })) if kind != Lock => {}
-                // The key has a shared lock.
+                // `LockKeys`: "another transaction held a lock for longer than this call may wait".
+                Some(Err(error @ Error::Locked(_))) => {
+                    assert!(is_contended || keys.contains(&held), "{error}");
+                }
+                // `LockKeys`: "a key is newer than `for_update_ts`, or was written repeatedly".
+                Some(Err(error @ Error::WriteConflict(_))) => {
+                    assert!(is_contended || is_newer, "{error}")
+                }
+                // These options have conditions on the earlier locks and attempts.
+                Some(Err(Error::InvalidArgument { .. }))
+                    if matches!(kind, OnlyIfExists | AtTimestamp) => {}
+                // The key has a shared lock, or the first lock would be a shared one.
                 Some(Err(error @ Error::InvalidArgument { .. })) => {
                     assert!(error.to_string().contains("share"), "{error}");
                 }
+                // `LockKeys`: "a region was unavailable until ... the end of the backoff budget".
                 Some(Err(error)) => assert!(has_faults && error.is_temporary(), "{error}"),
             }
         };
