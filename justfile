@@ -67,8 +67,8 @@ search name="all":
 
 # Random calls on the client and on the model of its API, optimized; one case for each seed
 [group('simulator and fuzzer')]
-model cases="10000" first_seed="0":
-    TIKV_MODEL_CASES={{ cases }} TIKV_MODEL_SEED={{ first_seed }} cargo run --release -p tikv-tests --features mutations --bin sim -- --search the_client_agrees_with_the_reference
+model cases="10000" first_seed="0" search="the_client_agrees_with_the_reference":
+    TIKV_MODEL_CASES={{ cases }} TIKV_MODEL_SEED={{ first_seed }} cargo run --release -p tikv-tests --features mutations --bin sim -- --search {{ search }}
 
 # Workloads through the tokio driver on a simulated network; one seed prints its events
 [group('simulator and fuzzer')]

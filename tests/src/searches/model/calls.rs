@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+pub(crate) use tikv_core::txn::buffer::FlagOp;
+
 /// A key is a letter, repeated [`key_len`] times.
 pub(crate) type Key = char;
 
@@ -252,6 +254,62 @@ impl Write {
     }
 }
 
+/// A method of `MemBuffer` that changes it.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum BufferCall {
+    Put(Key, Val),
+    PutWithFlags(Key, Val, Vec<FlagOp>),
+    PutShared(Key, Val, Vec<FlagOp>),
+    TryPut(Key, Val),
+    Insert(Key, Val),
+    Delete(Key),
+    DeleteWithFlags(Key, Vec<FlagOp>),
+    TryDelete(Key),
+    UpdateFlags(Key, Vec<FlagOp>),
+    Staging,
+    /// Releases the stage at this depth.
+    Release(usize),
+    /// Cleans up the stage at this depth.
+    Cleanup(usize),
+    Checkpoint,
+    /// Reverts to the transaction's last checkpoint, if there is one.
+    RevertTo,
+    Reset,
+    Seal,
+    DiscardValues,
+    SetLimits {
+        entry: usize,
+        total: usize,
+    },
+    SetKeyLimit(usize),
+}
+
+impl BufferCall {
+    /// Removes the flags with which a caller would mislead a transaction of this mode. "The caller
+    /// is responsible for sensible combinations."
+    pub(crate) fn keep_sensible_flags(&mut self, mode: Mode, rows: &[(Key, Val)]) {
+        use FlagOp::*;
+        let (BufferCall::PutWithFlags(key, _, ops)
+        | BufferCall::PutShared(key, _, ops)
+        | BufferCall::DeleteWithFlags(key, ops)
+        | BufferCall::UpdateFlags(key, ops)) = self
+        else {
+            return;
+        };
+        ops.retain(|op| match op {
+            // A pessimistic transaction records its locks in TiKV with these.
+            SetKeyLocked
+            | SetKeyLockedValueExists
+            | SetKeyLockedValueNotExists
+            | SetKeyLockedInShareMode
+            | SetKeyLockedInExclusiveMode => mode != Mode::Pessimistic,
+            // The key "had no stored value". Otherwise a flush would change what a read returns.
+            SetNewlyInserted => mode != Mode::Pipelined || rows.iter().all(|it| it.0 != *key),
+            _ => true,
+        });
+    }
+}
+
 /// The result of the closure of `update`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Decision {
@@ -299,7 +357,7 @@ pub(crate) enum Call {
     CommitToken,
     /// Settles the last token of the slot, if there is one.
     Settle,
-    BufferPut(Key, Val),
+    Buffer(BufferCall),
     GetForUpdate(Key),
     BatchGetForUpdate(Vec<Key>),
     LockKeys(Vec<Key>, Vec<LockOpt>),
@@ -333,6 +391,8 @@ pub(crate) enum Call {
     StaleSnapshot,
     SnapshotAt(At),
     SnapshotWith(Opt),
+    /// Removes a key from the cache of the snapshot.
+    Evict(Key),
     Scan(Source, Vec<ScanOpt>),
     Take(Take),
     Remaining,
@@ -349,6 +409,8 @@ pub(crate) enum Call {
     OtherPut(Key, Val),
     /// Another client crashes during its commit, and leaves a lock.
     OtherCrash(Key),
+    /// The store that leads a key restarts, and loses the pessimistic locks in its memory.
+    RestartLeader(Key),
     /// Time advances by the timeout of a call.
     Pause,
     /// Time advances by the TTL of a lock.
@@ -375,6 +437,7 @@ pub(crate) enum Kind {
     Restart,
     Deadlock,
     KeyExists,
+    AssertionFailed,
     Locked,
     DeadlineExceeded,
     Undetermined,
@@ -466,7 +529,10 @@ pub(crate) struct Event {
 impl Event {
     /// The name of the call, and `Ok` or the name of its error.
     pub(crate) fn summary(&self) -> (String, String) {
-        let call = format!("{:?}", self.call);
+        let call = match &self.call {
+            Call::Buffer(call) => format!("Buffer{call:?}"),
+            call => format!("{call:?}"),
+        };
         let name = call.split(['(', ' ']).next().unwrap_or_default();
         let result = match &self.outcome {
             Ok(_) => "Ok".to_owned(),

@@ -50,7 +50,7 @@ pub(crate) struct Transact {
 /// The subject of a case, whose calls are drawn more often. With all calls equally likely, few
 /// cases would have the five or six related calls that most faults need.
 #[derive(Clone, Copy, PartialEq)]
-enum Focus {
+pub(super) enum Focus {
     Nothing,
     Locks,
     Statements,
@@ -157,7 +157,7 @@ pub(crate) fn group_commits() -> impl Strategy<Value = Case> {
     })
 }
 
-fn case(focus: Focus) -> BoxedStrategy<Case> {
+pub(super) fn case(focus: Focus) -> BoxedStrategy<Case> {
     let rows = subsequence(&KEYS[..6], 0..=6);
     let begins = [begin(focus), begin(focus), begin(focus)];
     let case = |(steps, setup, rows, begins)| Case {
@@ -171,12 +171,14 @@ fn case(focus: Focus) -> BoxedStrategy<Case> {
         .boxed()
 }
 
-fn sometimes(probability: f64) -> impl Strategy<Value = bool> {
+pub(super) fn sometimes(probability: f64) -> impl Strategy<Value = bool> {
     proptest::bool::weighted(probability)
 }
 
 /// Draws one of the values by weight. Shrinks towards the first.
-fn one_of<T: Clone + std::fmt::Debug + 'static>(values: &[(u32, T)]) -> BoxedStrategy<T> {
+pub(super) fn one_of<T: Clone + std::fmt::Debug + 'static>(
+    values: &[(u32, T)],
+) -> BoxedStrategy<T> {
     let repeated = values
         .iter()
         .flat_map(|(weight, value)| vec![value.clone(); *weight as usize]);
@@ -296,7 +298,7 @@ const READ_OPTIONS: [(u32, Opt); 20] = [
     (2, Opt::Isolation(Isolation::ReadCommittedCheck)),
 ];
 
-fn begin(focus: Focus) -> BoxedStrategy<Begin> {
+pub(super) fn begin(focus: Focus) -> BoxedStrategy<Begin> {
     use Focus::*;
     let of_mode = |mode| {
         // The options of another mode are refused, which ends the step.
@@ -417,7 +419,7 @@ fn after_end() -> impl Strategy<Value = Vec<Call>> {
 }
 
 /// Draws a call. With `is_managed`, the call is for the closure of `transact`.
-fn call(focus: Focus, is_managed: bool) -> BoxedStrategy<Call> {
+pub(super) fn call(focus: Focus, is_managed: bool) -> BoxedStrategy<Call> {
     use Focus::*;
     let large = focus.weight(1, 6, &[Limits]);
     let valid_keys = [
@@ -595,7 +597,7 @@ fn call(focus: Focus, is_managed: bool) -> BoxedStrategy<Call> {
         (
             2,
             (key(), value())
-                .prop_map(|(key, value)| Call::BufferPut(key, value))
+                .prop_map(|(key, value)| Call::Buffer(BufferCall::Put(key, value)))
                 .boxed(),
         ),
         (

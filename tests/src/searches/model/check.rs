@@ -166,7 +166,7 @@ fn difference(name: &str, found: &impl Debug, allowed: &[impl Debug]) -> String 
 }
 
 /// Replaces each timestamp by its rank among those in the text: `t1`, `t2` and so on.
-fn short_timestamps(text: &str) -> String {
+pub(crate) fn short_timestamps(text: &str) -> String {
     let numbers = text.split(|letter: char| !letter.is_ascii_digit());
     let mut all: Vec<&str> = numbers.filter(|number| number.len() == 18).collect();
     all.sort_unstable();

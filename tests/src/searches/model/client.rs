@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
+use tikv_core::txn::buffer::{Checkpoint, StageHandle};
 use tikv_core::{
     DiskFullPolicy, Error, FairLocking, LockKeys, Result, Savepoint, Scan, ScanForUpdate, Snapshot,
     Timestamp, Transaction, TransactionClient, Update,
@@ -21,6 +22,8 @@ pub(crate) struct Handles {
     pub(crate) scan: Option<Scan>,
     pub(crate) locking_scan: Option<ScanForUpdate>,
     token: Option<tikv_core::CommitToken>,
+    /// The last checkpoint, with the start timestamp of its transaction.
+    checkpoint: Option<(Timestamp, Checkpoint)>,
 }
 
 impl Handles {
@@ -89,9 +92,7 @@ impl Handles {
                 return Ok(Reply::Flag(self.token.is_some()));
             }
             Call::Settle => return self.settle(client).await,
-            Call::BufferPut(key, value) => {
-                self.txn().buffer().put(&key_of(*key), &bytes_of(*value))?
-            }
+            Call::Buffer(call) => self.change_buffer(call)?,
             Call::GetForUpdate(key) => {
                 return Ok(values([self.txn().get_for_update(key_of(*key)).await?]));
             }
@@ -154,6 +155,7 @@ impl Handles {
             Call::SnapshotWith(opt) => {
                 self.snapshot = Some(convert::snapshot_with(self.snapshot(), *opt))
             }
+            Call::Evict(key) => self.snapshot().evict([key_of(*key)]),
             Call::Scan(source, opts) => {
                 let scan = match source {
                     Source::Txn => self.txn().scan(convert::range(opts)),
@@ -186,6 +188,44 @@ impl Handles {
             other => panic!("{other:?} is no call of a handle"),
         }
         Ok(Reply::Done)
+    }
+
+    fn change_buffer(&mut self, call: &BufferCall) -> Result<()> {
+        let txn = self.txn().clone();
+        let start = txn.start_timestamp();
+        let mut buffer = txn.buffer();
+        match call {
+            BufferCall::Put(key, value) => buffer.put(&key_of(*key), &bytes_of(*value))?,
+            BufferCall::PutWithFlags(key, value, ops) => {
+                buffer.put_with_flags(&key_of(*key), &bytes_of(*value), ops)?;
+            }
+            BufferCall::PutShared(key, value, ops) => {
+                buffer.put_shared(&key_of(*key), &bytes_of(*value), ops)?;
+            }
+            BufferCall::TryPut(key, value) => buffer.try_put(&key_of(*key), &bytes_of(*value))?,
+            BufferCall::Insert(key, value) => buffer.insert(&key_of(*key), &bytes_of(*value))?,
+            BufferCall::Delete(key) => buffer.delete(&key_of(*key))?,
+            BufferCall::DeleteWithFlags(key, ops) => {
+                buffer.delete_with_flags(&key_of(*key), ops)?
+            }
+            BufferCall::TryDelete(key) => buffer.try_delete(&key_of(*key))?,
+            BufferCall::UpdateFlags(key, ops) => buffer.update_flags(&key_of(*key), ops)?,
+            BufferCall::Staging => _ = buffer.staging(),
+            BufferCall::Release(depth) => buffer.release(StageHandle::at_depth(*depth))?,
+            BufferCall::Cleanup(depth) => buffer.cleanup(StageHandle::at_depth(*depth))?,
+            BufferCall::Checkpoint => self.checkpoint = Some((start, buffer.checkpoint())),
+            BufferCall::RevertTo => {
+                if let Some((_, checkpoint)) = self.checkpoint.filter(|it| it.0 == start) {
+                    buffer.revert_to(checkpoint)?;
+                }
+            }
+            BufferCall::Reset => buffer.reset(),
+            BufferCall::Seal => buffer.seal(),
+            BufferCall::DiscardValues => buffer.discard_values(),
+            BufferCall::SetLimits { entry, total } => buffer.set_limits(*entry, *total),
+            BufferCall::SetKeyLimit(bytes) => buffer.set_key_limit(*bytes),
+        }
+        Ok(())
     }
 
     async fn settle(&self, client: &TransactionClient) -> Result<Reply> {
@@ -297,11 +337,6 @@ fn pair((key, value): &(Key, Val)) -> (tikv_core::Key, bytes::Bytes) {
 }
 
 fn getters(txn: &Transaction) -> Reply {
-    let mode = match txn.mode() {
-        tikv_core::Mode::Pessimistic => Mode::Pessimistic,
-        tikv_core::Mode::Pipelined => Mode::Pipelined,
-        _ => Mode::Optimistic,
-    };
     let options = [
         txn.causal_consistency(),
         txn.disk_full() == DiskFullPolicy::AllowedOnAlmostFull,
@@ -309,5 +344,10 @@ fn getters(txn: &Transaction) -> Reply {
         txn.has_memory_hook(),
     ];
     let (start, read_ts) = (txn.start_timestamp(), txn.read_timestamp());
-    Reply::Getters(mode, start.as_u64(), read_ts.as_u64(), options)
+    Reply::Getters(
+        convert::mode_of(txn),
+        start.as_u64(),
+        read_ts.as_u64(),
+        options,
+    )
 }

@@ -46,7 +46,7 @@ pub(crate) fn simulation(setup: &Setup) -> SeededRun {
         })
 }
 
-pub(crate) async fn connect(sim: &Sim, setup: &Setup) -> (TransactionClient, Counting) {
+pub(crate) fn config(setup: &Setup) -> ProtocolConfig {
     let mut config = ProtocolConfig::default();
     config.timeout = Some(TIMEOUT);
     // Nothing changes in the stores, and each reload makes a case slower.
@@ -72,6 +72,10 @@ pub(crate) async fn connect(sim: &Sim, setup: &Setup) -> (TransactionClient, Cou
     if setup.sends_single_keys {
         config.txn.commit_batch_bytes = 1;
     }
+    config
+}
+
+pub(crate) async fn connect(sim: &Sim, setup: &Setup) -> (TransactionClient, Counting) {
     let calls = Record::default();
     let counted = calls.clone();
     let driver = Wrapper::new(Arc::new(sim.driver())).with_metrics();
@@ -84,7 +88,7 @@ pub(crate) async fn connect(sim: &Sim, setup: &Setup) -> (TransactionClient, Cou
             counted.push((call, ended.result.name()));
         }
     }));
-    let client = TransactionClient::connect_on(driver.clone(), sim.pd_endpoints(), config);
+    let client = TransactionClient::connect_on(driver.clone(), sim.pd_endpoints(), config(setup));
     let client = client.await.unwrap();
     let counting = Counting {
         calls,
@@ -133,6 +137,41 @@ pub(crate) fn inspect(sim: &Sim) -> (Settled, Records) {
         }
     });
     (settled, records)
+}
+
+/// A committed value or deletion.
+#[derive(Debug)]
+pub(crate) struct Stored {
+    pub(crate) key: Key,
+    pub(crate) start_ts: u64,
+    pub(crate) commit_ts: u64,
+    pub(crate) value: Option<Val>,
+}
+
+/// Reads all committed values and deletions from the stores, without a request.
+pub(crate) fn stored(sim: &Sim) -> Vec<Stored> {
+    let mut all = Vec::new();
+    sim.with_cluster(|cluster, _| {
+        for key in KEYS {
+            let history = cluster.engine().history(&StoredKey::encode(&key_of(key)));
+            for (commit_ts, record) in history.into_iter().flat_map(|it| it.from(u64::MAX)) {
+                let value = match record.kind {
+                    WriteKind::Put => {
+                        Some(val_of(record.short_value.as_deref().unwrap_or_default()))
+                    }
+                    WriteKind::Delete => None,
+                    _ => continue,
+                };
+                all.push(Stored {
+                    key,
+                    start_ts: record.start_ts,
+                    commit_ts,
+                    value,
+                });
+            }
+        }
+    });
+    all
 }
 
 /// The calls that the metric `calls_total` counts.

@@ -75,12 +75,21 @@ pub(crate) fn committed(committed: Committed) -> Reply {
     Reply::Committed(committed.commit_ts.map(Timestamp::as_u64), protocol)
 }
 
+pub(crate) fn mode_of(txn: &Transaction) -> Mode {
+    match txn.mode() {
+        tikv_core::Mode::Pessimistic => Mode::Pessimistic,
+        tikv_core::Mode::Pipelined => Mode::Pipelined,
+        _ => Mode::Optimistic,
+    }
+}
+
 pub(crate) fn kind_of(error: &Error) -> Kind {
     match error {
         Error::WriteConflict(_) => Kind::WriteConflict,
         Error::Restart { .. } => Kind::Restart,
         Error::Deadlock(_) => Kind::Deadlock,
         Error::KeyExists { .. } => Kind::KeyExists,
+        Error::AssertionFailed(_) => Kind::AssertionFailed,
         Error::Locked(_) => Kind::Locked,
         Error::DeadlineExceeded(_) => Kind::DeadlineExceeded,
         Error::Undetermined(_) => Kind::Undetermined,

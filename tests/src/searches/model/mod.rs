@@ -12,25 +12,31 @@
 //! `TIKV_MODEL_CASES` sets the number of cases, by default 1,500, and `TIKV_MODEL_SEED` the first
 //! seed. So `just model 1 SEED` repeats a case of `the_client_agrees_with_the_reference`.
 //!
-//! Calls run one after the other, on seven keys. So the model has no lock wait that succeeds, and no
-//! large pages. The search in `random_calls.rs` runs lock calls and statements together, also with
-//! late requests. It reads `TIKV_MODEL_CASES` too.
+//! The cases of the buffer add each method that changes a `MemBuffer`, each `FlagOp`, and restarts
+//! of a leader, which lose pessimistic locks.
 //!
-//! Only the cases of group commit have concurrent calls: `put`, `delete` and `update` on keys
-//! without locks. Their results must be those of some order.
+//! Calls run one after the other, on seven keys, so there are no large pages. Only the cases of
+//! group commit have concurrent calls: `put`, `delete` and `update` on keys without locks. Their
+//! results must be those of some order. `overlap` runs the same calls together, with lock waits
+//! that succeed and futures that are not polled. The search in `random_calls.rs` runs lock calls
+//! and statements together with late requests. It reads `TIKV_MODEL_CASES` too.
 //!
 //! A new call or option needs a variant in `calls`, a rule in `reference`, and a weight in `cases`.
+//! A rule that allows an error names its reason: a sentence of the documentation, or a lock or a
+//! record in the cluster.
 //!
 //! | File | Contents |
 //! |---|---|
 //! | `calls` | the calls and their outcomes, as data |
 //! | `reference` | the documented result of each call |
 //! | `choices` | the alternatives that the documentation leaves open |
-//! | `cases` | the random cases |
+//! | `cases`, `buffer_cases` | the random cases |
 //! | `run`, `client`, `convert`, `cluster` | the run of a case on the simulated cluster |
 //! | `check` | the comparison, and the report of a difference |
+//! | `overlap` | the search with overlapping calls, which has rules in place of the reference |
 //! | `reach` | the outcomes that the full search must have |
 
+mod buffer_cases;
 mod calls;
 mod cases;
 mod check;
@@ -38,6 +44,7 @@ mod choices;
 mod client;
 mod cluster;
 mod convert;
+mod overlap;
 mod reach;
 mod reference;
 mod run;
@@ -51,6 +58,7 @@ use tikv_mock::sim::SimRng;
 use self::calls::Event;
 use self::cases::Case;
 use self::check::Failure;
+pub(super) use self::overlap::overlapping_calls_end_although_some_are_not_polled;
 use self::reach::Reached;
 
 const CASES: u64 = 1_500;
@@ -63,6 +71,15 @@ fn variable(name: &str) -> Option<u64> {
         text.parse()
             .unwrap_or_else(|_| panic!("{name} must be a number")),
     )
+}
+
+/// Returns the seeds that the environment selects, and whether they are the default ones.
+fn seeds(default_count: u64) -> (Range<u64>, bool) {
+    let first = variable("TIKV_MODEL_SEED");
+    let count = variable("TIKV_MODEL_CASES");
+    let start = first.unwrap_or(0);
+    let seeds = start..start.saturating_add(count.unwrap_or(default_count));
+    (seeds, first.is_none() && count.is_none())
 }
 
 /// Each case has a seed of its own, so that it can run without those before it.
@@ -124,7 +141,7 @@ fn run_cases(
         match run::run(&tree.current()) {
             Ok(events) => inspect(&events),
             Err(failure) => panic!(
-                "the case of seed {seed} fails; in the main search, `just model 1 {seed}` repeats \
+                "the case of seed {seed} fails; `just model 1 {seed} NAME_OF_THE_SEARCH` repeats \
                  it. Calls with a `+` do not wait for background work.\n{}",
                 shrink(tree, failure)
             ),
@@ -143,28 +160,33 @@ fn count_shared_commits(seeds: Range<u64>) -> usize {
 }
 
 pub(super) fn the_client_agrees_with_the_reference() {
-    let first = variable("TIKV_MODEL_SEED");
-    let count = variable("TIKV_MODEL_CASES");
-    let start = first.unwrap_or(0);
-    let seeds = start..start.saturating_add(count.unwrap_or(CASES));
+    let (seeds, is_default) = seeds(CASES);
     let mut reached = Reached::default();
     run_cases(&cases::cases(), seeds, |events| reached.add(events));
-    if first.is_none() && count.is_none() {
-        reached.assert_complete();
+    if is_default {
+        reached.assert_complete(reach::OF_ALL_CALLS);
     }
 }
 
 /// Few of the other cases delete a range after a lock has met a newer version.
 pub(super) fn range_deletions_under_locks_agree_with_the_reference() {
-    let count = variable("TIKV_MODEL_CASES").unwrap_or(CASES);
-    run_cases(&cases::range_deletions(), 0..count / 10, |_| {});
+    run_cases(&cases::range_deletions(), seeds(CASES / 10).0, |_| {});
+}
+
+pub(super) fn calls_of_the_buffer_agree_with_the_reference() {
+    let (seeds, is_default) = seeds(CASES);
+    let mut reached = Reached::default();
+    run_cases(&buffer_cases::cases(), seeds, |events| reached.add(events));
+    if is_default {
+        reached.assert_complete(reach::OF_THE_BUFFER);
+    }
 }
 
 pub(super) fn group_commits_agree_with_the_reference() {
-    let count = variable("TIKV_MODEL_CASES");
-    let shared = count_shared_commits(0..count.unwrap_or(CASES) / 10);
+    let (seeds, is_default) = seeds(CASES / 10);
+    let shared = count_shared_commits(seeds);
     assert!(
-        count.is_some() || shared >= 50,
+        !is_default || shared >= 50,
         "only {shared} sets share a commit"
     );
 }
@@ -181,6 +203,11 @@ mod tests {
     #[test]
     fn the_first_range_deletions_agree_with_the_reference() {
         run_cases(&cases::range_deletions(), 0..20, |_| {});
+    }
+
+    #[test]
+    fn the_first_calls_of_the_buffer_agree_with_the_reference() {
+        run_cases(&buffer_cases::cases(), 0..100, |_| {});
     }
 
     #[test]

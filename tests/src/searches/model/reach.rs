@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::calls::{Call, Event, Reply, commit_ts};
 
 /// Each call, with the results that it must return at least once.
-const WANTED: &[&str] = &[
+pub(crate) const OF_ALL_CALLS: &[&str] = &[
     "Attempt: Ok Dropped InvalidArgument Unsupported",
     "AwaitLockKeys: Ok Locked TransactionEnded",
     "BatchGetForUpdate: Ok Dropped KeyTooLarge Locked TransactionEnded",
@@ -60,6 +60,35 @@ const WANTED: &[&str] = &[
     "Write: TransactionEnded TransactionTooLarge",
 ];
 
+/// The same for the cases of the buffer.
+pub(crate) const OF_THE_BUFFER: &[&str] = &[
+    "BufferCheckpoint: Ok",
+    "BufferCleanup: Ok InvalidArgument TransactionEnded",
+    "BufferDelete: Ok",
+    "BufferDeleteWithFlags: Ok",
+    "BufferDiscardValues: Ok",
+    "BufferInsert: Ok KeyExists",
+    "BufferPut: Ok EmptyValue EntryTooLarge InvalidArgument KeyTooLarge",
+    "BufferPut: TransactionEnded TransactionTooLarge",
+    "BufferPutShared: Ok",
+    "BufferPutWithFlags: Ok",
+    "BufferRelease: Ok InvalidArgument",
+    "BufferReset: Ok",
+    "BufferRevertTo: Ok InvalidArgument TransactionEnded",
+    "BufferSeal: Ok",
+    "BufferSetKeyLimit: Ok",
+    "BufferSetLimits: Ok",
+    "BufferStaging: Ok",
+    "BufferTryDelete: Ok TransactionTooLarge",
+    "BufferTryPut: Ok TransactionTooLarge",
+    "BufferUpdateFlags: Ok KeyTooLarge",
+    "Commit: Ok AssertionFailed InvalidArgument KeyExists Restart WriteConflict",
+    "Evict: Ok",
+    "Flush: Ok InvalidArgument KeyExists",
+    "GetForUpdate: Ok KeyExists",
+    "RestartLeader: Ok",
+];
+
 /// Whether two concurrent calls have written one key in the same commit.
 pub(crate) fn shares_a_commit(event: &Event) -> bool {
     let (Call::Concurrent(calls), Ok(Reply::Each(outcomes))) = (&event.call, &event.outcome) else {
@@ -79,8 +108,8 @@ impl Reached {
         self.0.extend(events.iter().map(Event::summary));
     }
 
-    pub(crate) fn assert_complete(&self) {
-        let wanted = WANTED.iter().flat_map(|line| {
+    pub(crate) fn assert_complete(&self, wanted: &[&str]) {
+        let wanted = wanted.iter().flat_map(|line| {
             let (call, results) = line.split_once(": ").unwrap();
             results
                 .split(' ')

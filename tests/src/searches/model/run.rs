@@ -136,12 +136,18 @@ impl Runner<'_, '_> {
     /// effect on other transactions depends on timing, so the reference would have to allow any
     /// result.
     fn can_follow_at_once(&self, step: &Step) -> bool {
-        use Call::{Begin, Expire, OtherCrash, OtherPut, Pause, Settle};
+        use Call::{Begin, Expire, OtherCrash, OtherPut, Pause, RestartLeader, Settle};
         let is_apart = |call: &Call| {
             call.commits_alone()
                 || matches!(
                     call,
-                    Begin(_) | Settle | OtherPut(..) | OtherCrash(_) | Pause | Expire
+                    Begin(_)
+                        | Settle
+                        | OtherPut(..)
+                        | OtherCrash(_)
+                        | RestartLeader(_)
+                        | Pause
+                        | Expire
                 )
         };
         step.is_at_once
@@ -212,6 +218,14 @@ impl Runner<'_, '_> {
         self.note(0, Call::Expire, 0, Ok(Reply::Done));
     }
 
+    /// Restarts a store, and waits until the lost locks are the only remaining effect.
+    async fn restart_leader(&mut self, key: Key) {
+        self.sim.cluster().restart_leader_of(key_of(key));
+        self.sim.sleep(SETTLE_AFTER_WAIT).await;
+        self.client.regions().reload(..).await.unwrap();
+        self.counting.take();
+    }
+
     fn note(&mut self, slot: usize, call: Call, ts: u64, outcome: Outcome) {
         let message = String::new();
         self.events.push(Event {
@@ -254,6 +268,7 @@ impl Runner<'_, '_> {
         match call {
             Call::Read(Source::Snapshot, _)
             | Call::Scan(Source::Snapshot, _)
+            | Call::Evict(_)
             | Call::SnapshotWith(_) => handles.snapshot.is_none().then_some(Call::ClientSnapshot),
             Call::Retry | Call::Finish | Call::HasLocked(_) => {
                 handles.statement.is_none().then_some(Call::FairLocking)
@@ -282,6 +297,7 @@ impl Runner<'_, '_> {
             | Call::Drop(_)
             | Call::OtherPut(..)
             | Call::OtherCrash(_)
+            | Call::RestartLeader(_)
             | Call::Pause
             | Call::Expire => None,
             _ => (handles.txn.is_none()).then(|| Call::Begin(self.case.begins[slot].clone())),
@@ -308,6 +324,17 @@ impl Runner<'_, '_> {
                 self.sim.sleep(TIMEOUT).await;
                 self.note(slot, Call::Pause, 0, Ok(Reply::Done));
                 return Ok(());
+            }
+            Call::RestartLeader(key) => {
+                self.restart_leader(*key).await;
+                self.note(slot, call.clone(), 0, Ok(Reply::Done));
+                return Ok(());
+            }
+            Call::Buffer(call) => {
+                let mut call = call.clone();
+                let mode = convert::mode_of(self.slots[slot].txn.as_ref().unwrap());
+                call.keep_sensible_flags(mode, &cluster::inspect(&self.sim).0.data);
+                Call::Buffer(call)
             }
             Call::RollbackTo(back) => Call::RollbackTo(back % self.savepoints.len()),
             Call::Concurrent(calls) => {

@@ -76,20 +76,18 @@ impl Txn {
     }
 
     /// Without any lock, a pessimistic transaction is checked like an optimistic one.
-    fn commits_pessimistically(&self) -> bool {
+    pub(super) fn commits_pessimistically(&self) -> bool {
         self.mode == Mode::Pessimistic && self.has_lock(|it| it.owner != Owner::Earlier)
     }
 
-    /// Whether the first unflushed write to a key is an insertion that TiKV has to check.
-    fn inserts(&self, key: Key) -> bool {
-        self.log[self.flushed()..]
-            .iter()
-            .find(|it| it.0 == key)
-            .is_some_and(|it| it.2)
+    /// `MemBuffer::reset`: "if it writes and locks nothing after the reset, its commit only
+    /// releases" the locks.
+    pub(super) fn only_releases(&self) -> bool {
+        self.log.is_empty() && !self.has_lock(|it| it.owner != Owner::Earlier && !it.is_reset)
     }
 
     fn is_locked(&self, key: Key) -> bool {
-        self.held(key).is_some() || self.marks.contains(&key)
+        self.held(key).is_some() && !self.only_releases() || self.marks.contains(&key)
     }
 
     fn is_filtered(&self, key: Key) -> bool {
@@ -100,7 +98,11 @@ impl Txn {
     }
 
     /// The write of a key that the commit sends.
-    fn sent(&self, key: Key) -> Option<Option<Val>> {
+    pub(super) fn sent(&self, key: Key) -> Option<Option<Val>> {
+        // `NEWLY_INSERTED`: "deleting it leaves a lock or nothing".
+        if self.flags(key).is_new && self.buffered(key) == Some(None) && !self.only_checks(key) {
+            return None;
+        }
         let is_due = self.is_locked(key) || self.unflushed_keys().contains(&key);
         self.own(key, usize::MAX)
             .filter(|_| is_due && !self.is_filtered(key))
@@ -108,13 +110,18 @@ impl Txn {
 
     /// The record that the commit leaves on a key: a write, or `Some(None)` for a lock.
     pub(super) fn version(&self, key: Key) -> Option<Option<Option<Val>>> {
-        let write = self.sent(key).filter(|_| !self.only_checks(key));
+        let write = self.sent(key);
+        if write.is_some() && self.only_checks(key) {
+            // A pessimistic commit checks a key with a lock.
+            let is_locked = self.is_locked(key) || self.commits_pessimistically();
+            return is_locked.then(|| self.own(key, self.flushed()));
+        }
         (self.is_locked(key) || write.is_some()).then_some(write)
     }
 
     /// Whether the commit only checks that the key is absent, because it was inserted and deleted.
     pub(super) fn only_checks(&self, key: Key) -> bool {
-        self.inserts(key) && self.own(key, usize::MAX) == Some(None)
+        self.flags(key).presumes_absent() && self.buffered(key) == Some(None)
     }
 }
 
@@ -163,19 +170,13 @@ impl Model<'_> {
     /// Records the errors that a commit or a flush can get for a key.
     pub(super) fn check_prewrite(&self, cx: &Choices<'_>, t: usize, key: Key) {
         let txn = &self.txns[t];
-        let before = txn
-            .own(key, txn.flushed())
-            .unwrap_or_else(|| self.newest(key));
-        cx.refuse(
-            txn.inserts(key) && before.is_some(),
-            !txn.is_filtered(key),
-            KeyExists,
-        );
+        self.check_flags_at_prewrite(cx, t, key);
         let is_pessimistic = txn.commits_pessimistically();
         let (_, has_record) = self.changed(cx, key, txn.start);
         let is_certain = match txn.held(key) {
             Some(lock) if lock.age != Age::Lost => return,
             Some(lock) => {
+                // `Restart`: "the transaction has lost its locks". The cluster lacks this one.
                 cx.may(true, Restart);
                 self.history[lock.since..]
                     .iter()
@@ -189,7 +190,10 @@ impl Model<'_> {
                         .any(|it| it.0 == key && it.1 > txn.start)
             }
         };
-        cx.refuse(has_record, is_certain, WriteConflict);
+        // `Transaction::buffer`: "A pessimistic transaction does not detect conflicts on keys that
+        // are written here and not locked", unless a flag asks for a check.
+        let is_checked = !is_pessimistic || txn.held(key).is_some();
+        cx.refuse(has_record && is_checked, is_certain, WriteConflict);
         let (is_certain, is_possible) = self.blocked(t, key, false);
         // A pessimistic transaction that writes a key without a lock can roll back the lock holder.
         let is_certain = is_certain && (!is_pessimistic || txn.held(key).is_some());
@@ -199,6 +203,8 @@ impl Model<'_> {
             txn.opts.error_at_lock()
         };
         for (holder, _) in self.holders(key, Some(t)) {
+            // `commit`: "A commit that waits for another transaction's lock can fail with a
+            // retryable error". Each of these errors needs the lock of a holder.
             let resolves = !txn.opts.has(Opt::ResolveLocks(false));
             let is_conflict = !resolves || holder.start > txn.start;
             cx.refuse(
@@ -216,12 +222,14 @@ impl Model<'_> {
 
     pub(super) fn commit(&mut self, cx: &Choices<'_>, t: usize) -> Outcome {
         self.txns[t].has_ended = true;
+        self.txns[t].replace_flushed_insertions(cx);
         if let Some(set) = &mut self.txns[t].read_set {
             set.is_sealed = true;
         }
         let txn = &self.txns[t];
         let is_flushed = !txn.flushes.is_empty();
-        // A dropped commit that is still waiting for a lock call or a flush is rolled back.
+        // A dropped `commit`: "if it is still waiting for a lock call, a flush or a local latch,
+        // the transaction is rolled back".
         cx.may(cx.is_dropped && (self.is_busy || is_flushed), Dropped);
         cx.must(
             txn.has_lock(|it| it.owner == Owner::Attempt),
@@ -232,6 +240,9 @@ impl Model<'_> {
             InvalidArgument,
         );
         txn.failure.into_iter().for_each(|kind| cx.must(true, kind));
+        txn.check_buffer(cx, is_flushed);
+        // `MemBuffer::reset`: "if a flush has begun, even an automatic one, its commit fails".
+        cx.must(txn.is_partial, InvalidArgument);
         let (mut versions, mut has_checks) = (Vec::new(), false);
         for key in KEYS {
             let (is_locked, write) = (txn.is_locked(key), txn.sent(key));
@@ -241,12 +252,13 @@ impl Model<'_> {
             let is_shared = txn.held(key).is_some_and(|it| it.kind == LockKind::Shared);
             cx.must(is_shared && write.is_some(), InvalidArgument);
             let is_check = write.is_some() && txn.only_checks(key);
-            has_checks |= is_check && !is_locked;
+            has_checks |= is_check && txn.version(key).is_none();
             versions.extend(txn.version(key).map(|it| (key, it)));
         }
         let locked = Vec::from_iter(versions.iter().map(|it| it.0));
         let validates = self.validate(cx, t, &locked);
-        // A later filter can remove the primary key.
+        // `commit_token`: "If the primary key changes all the same, through ... the buffer's flags
+        // or a write filter, the commit fails as invalid."
         let is_other = txn.token.is_some_and(|it| it != locked.first().copied());
         cx.refuse(
             is_other,

@@ -11,6 +11,9 @@ pub(super) struct Lock {
     pub(super) since: usize,
     /// Whether the lock belongs to a statement or a dropped call that may still be running.
     pub(super) is_pending: bool,
+    /// Whether a reset or `DelKeyLocked` has removed the lock from the buffer since the last call
+    /// that has locked the key.
+    pub(super) is_reset: bool,
     is_primary: bool,
 }
 
@@ -30,6 +33,13 @@ pub(super) enum Age {
     /// Another transaction may remove the lock, because its primary lock may have expired.
     Doubtful,
     Lost,
+}
+
+impl Lock {
+    /// A reset may miss the lock of a statement or a running call, which enters the buffer later.
+    pub(super) fn reset(&mut self, cx: &Choices<'_>) {
+        self.is_reset |= self.owner == Owner::Txn && cx.between(!self.is_pending, true);
+    }
 }
 
 impl Txn {
@@ -60,7 +70,15 @@ impl Txn {
     }
 
     /// After a failed call, marks the previous attempt's locks on its keys as possibly released.
-    fn on_result(&mut self, result: Result<(), Kind>, is_named: impl Fn(&Key) -> bool) {
+    fn on_result(
+        &mut self,
+        cx: &Choices<'_>,
+        result: Result<(), Kind>,
+        is_named: impl Fn(&Key) -> bool,
+    ) {
+        if result.is_err() && self.mode == Mode::Pessimistic {
+            self.end_presumptions(cx, &is_named);
+        }
         for (key, lock) in self.locks.iter_mut().filter(|_| result.is_err()) {
             if is_named(key) && lock.owner == Owner::Earlier && lock.age == Age::Fresh {
                 lock.age = Age::Doubtful;
@@ -81,6 +99,12 @@ impl Txn {
     pub(super) fn doubt(&mut self) {
         let kept = self.locks.values_mut().filter(|lock| lock.age != Age::Lost);
         kept.for_each(|lock| lock.age = Age::Doubtful);
+    }
+
+    pub(super) fn doubt_pessimistic_locks(&mut self) {
+        if self.mode == Mode::Pessimistic {
+            self.doubt();
+        }
     }
 
     pub(super) fn locks_expired(&self, cx: &Choices<'_>) -> bool {
@@ -142,13 +166,13 @@ impl Model<'_> {
     /// its commit.
     pub(super) fn check_lock(&self, cx: &Choices<'_>, t: usize, keys: &[Key], opts: &[LockOpt]) {
         let (txn, is_shared) = (&self.txns[t], opts.contains(&LockOpt::Shared));
-        cx.must(txn.has_ended, TransactionEnded);
+        cx.must(txn.has_ended || txn.is_discarded, TransactionEnded);
         cx.must(
             txn.mode == Mode::Pipelined || txn.token.is_some(),
             InvalidArgument,
         );
         cx.must(
-            keys.iter().any(|key| key_len(*key) > KEY_BYTES_MAX),
+            keys.iter().any(|key| key_len(*key) > txn.limits.key),
             KeyTooLarge,
         );
         if txn.mode != Mode::Pessimistic {
@@ -165,6 +189,7 @@ impl Model<'_> {
         };
         let waits = is_long && !txn.opts.has(Opt::FailOnLocks(true));
         for &key in keys {
+            self.check_flags_at_lock(cx, t, key);
             if let Some(lock) = txn.held(key) {
                 cx.must(lock.kind == LockKind::Shared && !is_shared, InvalidArgument);
                 // If the lock is lost, the read of the value may encounter another transaction's
@@ -173,9 +198,11 @@ impl Model<'_> {
                 cx.may(is_taken, txn.opts.error_at_lock());
             } else {
                 let (is_certain, is_possible) = self.blocked(t, key, is_shared);
+                // `LockKeys`: "another transaction held a lock for longer than this call may wait".
                 cx.refuse(is_possible, is_certain, Locked);
+                // "A call with a timeout keeps trying until the timeout, and then fails."
                 cx.may(is_possible && waits, DeadlineExceeded);
-                // A dropped call of the holder may still wait for a lock of this transaction.
+                // `Deadlock`: "the lock holder waits for this transaction", here in a dropped call.
                 let is_awaited = self.holders(key, Some(t)).any(|it| it.0.is_locking);
                 cx.may(is_awaited && !txn.locks.is_empty(), Deadlock);
             }
@@ -204,7 +231,14 @@ impl Model<'_> {
             } else {
                 held.owner
             };
-            txn.locks.insert(key, Lock { owner, ..held });
+            txn.locks.insert(
+                key,
+                Lock {
+                    owner,
+                    is_reset: false,
+                    ..held
+                },
+            );
         } else {
             let is_doubtful = txn.has_lock(|it| it.age != Age::Fresh);
             let age = if is_doubtful {
@@ -224,6 +258,7 @@ impl Model<'_> {
                     age,
                     since,
                     is_pending,
+                    is_reset: false,
                     is_primary,
                 },
             );
@@ -246,7 +281,7 @@ impl Model<'_> {
     ) -> Result<(), Kind> {
         let result = cx.wait();
         self.txns[t].is_locking |= cx.is_dropped;
-        self.txns[t].on_result(result, |key| keys.contains(key));
+        self.txns[t].on_result(cx, result, |key| keys.contains(key));
         for &key in &BTreeSet::from_iter(keys.iter().copied()) {
             if cx.between(
                 result.is_ok(),
@@ -348,6 +383,7 @@ impl Model<'_> {
                 let (is_written, has_record) = self.changed(cx, key, read_ts);
                 let is_skipped = if_exists && self.newest(key).is_none();
                 let is_certain = is_written && new.contains(&key) && !is_skipped;
+                // `for_update_ts`: "Keys that the transaction has already locked are not checked".
                 let fails = txn.statement.is_none() && new.contains(&key);
                 cx.refuse(fails && has_record, is_certain, WriteConflict);
                 (must_report, may_report) = (must_report || is_certain, may_report || has_record);
@@ -361,6 +397,9 @@ impl Model<'_> {
                     .chain(&txn.skipped)
                     .any(|key| self.changed(cx, *key, read_ts).1);
         }
+        let is_outdated =
+            |key: &Key| txn.check(*key) != Check::None && self.changed(cx, *key, txn.start).1;
+        may_report |= keys.iter().any(is_outdated);
         let in_statement = txn.statement.is_some();
         let mut found = Vec::new();
         for &key in keys.iter().filter(|_| txn.mode == Mode::Pessimistic) {
@@ -393,6 +432,9 @@ impl Model<'_> {
         self.lock_all(cx, t, &locked, how)?;
         let reports = in_statement && cx.between(must_report, may_report);
         self.txns[t].has_reported |= reports;
+        for key in keys.iter().filter(|_| reports) {
+            self.txns[t].waive_check(*key);
+        }
         Ok(Reply::Locked(found, reports))
     }
 
@@ -478,7 +520,8 @@ impl Model<'_> {
             rows.extend(value.filter(|_| is_needed).map(|value| (key, value)));
         }
         let result = cx.wait();
-        self.txns[t].on_result(result, |_| true);
+        self.txns[t].on_result(cx, result, |_| true);
+        self.txns[t].is_locking |= cx.is_dropped;
         // After an error, the rows of earlier requests stay locked.
         if result.is_err() && skips {
             locked.retain(|_| cx.either());

@@ -1,8 +1,10 @@
 //! The reference: an in-memory implementation of the documented result of each call. It shares no
 //! code with the client. This file has the state, and dispatches each call to its rule.
 
+mod buffer;
 mod concurrent;
 mod ends;
+mod flags;
 mod locks;
 mod ranges;
 mod reads;
@@ -13,6 +15,8 @@ mod writes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::{discriminant, take};
 
+use self::buffer::Limits;
+use self::flags::{Check, Flags};
 use self::reads::{Cursor, View};
 use self::validation::{Detail, ReadSet};
 use super::calls::Kind::*;
@@ -59,8 +63,20 @@ struct Txn {
     opts: Opts,
     start: u64,
     read_ts: u64,
-    /// The writes in order, each with whether its key must not exist.
-    log: Vec<(Key, Option<Val>, bool)>,
+    /// The writes in order, each with the flags that its key had before.
+    log: Vec<(Key, Option<Val>, Flags)>,
+    /// The flags of the keys in the buffer, except those of locks. A flush takes them.
+    flags: BTreeMap<Key, Flags>,
+    /// The keys of each flush, with its index.
+    flushed_keys: Vec<(usize, Key)>,
+    /// The length of the log at the start of each open stage.
+    stages: Vec<usize>,
+    /// The last checkpoint, with the length of the log while it is valid.
+    checkpoint: Option<Option<usize>>,
+    limits: Limits,
+    is_discarded: bool,
+    /// Whether the buffer was reset after a flush.
+    is_partial: bool,
     /// The length of the log at each flush.
     flushes: Vec<usize>,
     /// The error of a flush.
@@ -163,7 +179,7 @@ impl<'a> Model<'a> {
             Call::DeleteInBatches(range) => return self.delete_in_batches(cx, s, range),
             Call::CommitToken => return self.commit_token(cx, s, t),
             Call::Settle => return self.settle_commit(cx, s),
-            Call::BufferPut(key, value) => self.buffer_put(cx, t, *key, *value)?,
+            Call::Buffer(call) => self.change_buffer(cx, t, call)?,
             Call::GetForUpdate(key) => return self.get_for_update(cx, t, &[*key]),
             Call::BatchGetForUpdate(keys) => return self.get_for_update(cx, t, keys),
             Call::LockKeys(keys, opts) => return self.lock_keys(cx, t, keys, opts, cx.ts),
@@ -264,7 +280,8 @@ impl<'a> Model<'a> {
             Call::DropTransact => self.txns[t].has_ended = true,
             Call::OtherPut(key, value) => self.history.push((*key, cx.ts, Some(Some(*value)))),
             Call::OtherCrash(key) => self.crash(cx, *key),
-            Call::Pause => {}
+            Call::RestartLeader(_) => self.txns.iter_mut().for_each(Txn::doubt_pessimistic_locks),
+            Call::Evict(_) | Call::Pause => {}
             Call::Expire => self.txns.iter_mut().for_each(Txn::expire),
         }
         Ok(Reply::Done)
@@ -331,6 +348,7 @@ impl<'a> Model<'a> {
             Err(WriteConflict | Restart | Deadlock | KeyExists | Locked | DeadlineExceeded) => {
                 "conflict"
             }
+            Err(AssertionFailed) => "conflict",
             Err(TooManyRequests | CommitTsLag) => "unavailable",
             Err(Undetermined) => "undetermined",
             Err(Unsupported) => "error",

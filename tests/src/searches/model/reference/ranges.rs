@@ -27,7 +27,7 @@ impl Model<'_> {
             keys.dedup();
         }
         let size: usize = keys.iter().copied().map(key_len).sum();
-        cx.may(size > self.setup.max_bytes, TransactionTooLarge);
+        cx.may(size > self.max_bytes(t), TransactionTooLarge);
         let is_gone = |key: Key| {
             txn.mode == Mode::Pessimistic
                 && txn.own(key, usize::MAX).is_none()

@@ -129,8 +129,9 @@ impl Model<'_> {
         Some(self.stored(key, u64::MAX, self.history.len())?.0)
     }
 
-    /// Whether a key was written after `ts`, and whether it has any record since. TiKV also treats
-    /// committed locks and rollbacks as conflicts.
+    /// Whether a key was written after `ts`, and whether it has any record since. `for_update_ts`:
+    /// "TiKV also counts a commit that has only locked the key as a write, and in rare cases a
+    /// commit that has failed".
     pub(super) fn changed(&self, cx: &Choices<'_>, key: Key, ts: u64) -> (bool, bool) {
         let mut later = self.history.iter().filter(|it| it.0 == key && it.1 > ts);
         let has_record = later.clone().count() > 0 || cx.records.rollbacks.get(&key) > Some(&ts);
@@ -245,6 +246,8 @@ impl Model<'_> {
     }
 
     pub(super) fn read(&mut self, cx: &Choices<'_>, view: View, read: &Read) -> Outcome {
+        let is_discarded = view.txn.is_some_and(|t| self.txns[t].is_discarded);
+        cx.must(is_discarded, TransactionEnded);
         let mut stored = read.keys().to_vec();
         stored.retain(|key| self.own(&view, *key).is_none());
         let with_ts = matches!(

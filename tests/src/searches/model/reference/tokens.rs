@@ -10,16 +10,16 @@ impl Model<'_> {
             InvalidArgument,
         );
         cx.must(txn.statement.is_some(), InvalidArgument);
+        // It returns "an error that the commit would return before its first request".
+        cx.may(txn.is_discarded, TransactionEnded);
+        cx.may(txn.has_shared_mark(), InvalidArgument);
         txn.check_open(cx)?;
+        // "Dropped lock calls and statements need not have ended." If the token gives up the locks
+        // of such a call, that call is one that has locked nothing.
         let primary = KEYS.into_iter().find(|key| txn.version(*key).is_some());
-        // A call that still runs may have a primary lock, which it releases later.
-        let is_provisional = self.is_busy && txn.mode == Mode::Pessimistic && cx.either();
-        let primary = if is_provisional && !txn.has_lock(|it| !it.is_pending) {
-            cx.pick([None, Some('?')])
-        } else {
-            primary
-        };
-        let has_token = txn.token.get_or_insert(primary).is_some();
+        // The locks from before a reset have a primary key, even if the commit only releases them.
+        let has_token = txn.token.get_or_insert(primary).is_some()
+            || txn.commits_pessimistically() && txn.only_releases() && cx.either();
         self.slots[s].token = has_token.then_some(t);
         Ok(Reply::Flag(has_token))
     }

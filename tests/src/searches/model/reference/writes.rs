@@ -18,28 +18,28 @@ impl Txn {
         self.log[self.flushed()..].iter().map(|it| it.0).collect()
     }
 
-    /// Returns the number of keys and bytes of all writes and locks. A statement's locks may be
-    /// counted only later.
-    fn measure(&self, with_pending: bool) -> (usize, usize) {
-        let counts =
-            |it: &locks::Lock| it.kind != LockKind::Written && (with_pending || !it.is_pending);
+    /// Returns the number of keys and bytes of the writes, flags and locks, from the flush with the
+    /// index `first` on. A statement's locks may be counted only later.
+    fn measure(&self, first: usize, with_pending: bool) -> (usize, usize) {
+        let counts = |it: &locks::Lock| {
+            it.kind != LockKind::Written && !it.is_reset && (with_pending || !it.is_pending)
+        };
         let locked = self.locks.iter().filter(|it| counts(it.1)).map(|it| it.0);
-        let mut sizes = BTreeMap::from_iter(locked.chain(&self.marks).map(|key| ((0, *key), 0)));
+        let buffered = locked.chain(&self.marks).chain(self.flags.keys());
+        let entries = buffered.map(|key| (self.flushes.len(), *key));
+        let entries = entries.chain(self.flushed_keys.iter().copied());
+        let mut sizes = BTreeMap::from_iter(entries.map(|entry| (entry, 0)));
         for (at, (key, value, _)) in self.log.iter().enumerate() {
             let flush = self.flushes.partition_point(|end| *end <= at);
             sizes.insert((flush, *key), value.map_or(0, |it| it.len));
         }
-        (
-            sizes.len(),
-            sizes
-                .iter()
-                .map(|((_, key), len)| key_len(*key) + len)
-                .sum(),
-        )
+        sizes.retain(|(flush, _), _| *flush >= first);
+        let bytes = sizes.iter().map(|((_, key), len)| key_len(*key) + len);
+        (sizes.len(), bytes.sum())
     }
 
     pub(super) fn totals(&self, cx: &Choices<'_>) -> Outcome {
-        let (least, most) = (self.measure(false), self.measure(true));
+        let (least, most) = (self.measure(0, false), self.measure(0, true));
         match *cx.observed() {
             Ok(Reply::Totals(keys, bytes)) if !self.has_ended => Ok(Reply::Totals(
                 keys.clamp(least.0, most.0),
@@ -51,11 +51,11 @@ impl Txn {
     }
 
     pub(super) fn check_entry(&self, cx: &Choices<'_>, key: Key, value: Option<Val>) {
-        cx.must(self.has_ended, TransactionEnded);
+        cx.must(self.has_ended || self.is_discarded, TransactionEnded);
         cx.must(self.token.is_some(), InvalidArgument);
-        cx.must(key_len(key) > KEY_BYTES_MAX, KeyTooLarge);
+        cx.must(key_len(key) > self.limits.key, KeyTooLarge);
         cx.must(
-            key_len(key) + value.map_or(0, |it| it.len) > ENTRY_BYTES_MAX,
+            key_len(key) + value.map_or(0, |it| it.len) > self.limits.entry,
             EntryTooLarge,
         );
         cx.must(
@@ -66,10 +66,30 @@ impl Txn {
 }
 
 impl Model<'_> {
+    /// The limit of the size of a transaction's buffer.
+    pub(super) fn max_bytes(&self, t: usize) -> usize {
+        let default = match self.txns[t].mode {
+            Mode::Pipelined => usize::MAX,
+            _ => self.setup.max_bytes,
+        };
+        self.txns[t].limits.total.unwrap_or(default)
+    }
+
+    /// Records the error of a buffer that is too large with these further writes.
+    pub(super) fn check_size(&self, cx: &Choices<'_>, t: usize, pairs: &[(Key, Option<Val>)]) {
+        let mut after = self.txns[t].clone();
+        pairs.iter().for_each(|it| after.store(it.0, it.1, &[]));
+        let exceeds =
+            |with_pending| after.measure(after.flushes.len(), with_pending).1 > self.max_bytes(t);
+        let is_certain = exceeds(false) && !pairs.is_empty();
+        cx.refuse(exceeds(true), is_certain, TransactionTooLarge);
+    }
+
     pub(super) fn write(&mut self, cx: &Choices<'_>, t: usize, write: &Write) -> Result<(), Kind> {
         let (txn, pairs) = (&self.txns[t], write.pairs());
         let (mode, keys) = (txn.mode, Vec::from_iter(pairs.iter().map(|it| it.0)));
-        let is_due = self.setup.flushes_early && txn.unflushed_keys().len() >= FLUSH_KEYS;
+        let is_due =
+            self.setup.flushes_early && txn.flags.len() >= FLUSH_KEYS && txn.stages.is_empty();
         let earlier_failure = txn.failure;
         // A write need not start a flush if it is refused, or if a flush is already running.
         if mode == Mode::Pipelined && is_due && !txn.has_ended {
@@ -79,7 +99,7 @@ impl Model<'_> {
             }
         }
         let txn = &self.txns[t];
-        cx.must(txn.has_ended, TransactionEnded);
+        cx.must(txn.has_ended || txn.is_discarded, TransactionEnded);
         cx.must(txn.token.is_some(), InvalidArgument);
         pairs.iter().for_each(|it| txn.check_entry(cx, it.0, it.1));
         if let Some(kind) = txn.failure {
@@ -100,16 +120,8 @@ impl Model<'_> {
         }
         if mode == Mode::Pipelined {
             self.check_queue(cx);
-        } else {
-            let mut after = txn.clone();
-            after.log.extend(pairs.iter().map(|it| (it.0, it.1, false)));
-            let exceeds = |with_pending| after.measure(with_pending).1 > self.setup.max_bytes;
-            cx.refuse(
-                exceeds(true),
-                exceeds(false) && !keys.is_empty(),
-                TransactionTooLarge,
-            );
         }
+        self.check_size(cx, t, &pairs);
         if mode == Mode::Pessimistic {
             self.check_lock(cx, t, &keys, &[]);
             let result = self.lock_all(cx, t, &keys, (LockKind::Exclusive, Owner::Txn));
@@ -125,31 +137,13 @@ impl Model<'_> {
             cx.wait()
         }?;
         let txn = &mut self.txns[t];
-        txn.log
-            .extend(pairs.iter().map(|it| (it.0, it.1, is_checked_later)));
+        let presume = is_checked_later.then_some(FlagOp::SetPresumeKeyNotExists);
+        for (key, value) in pairs {
+            txn.store(key, value, presume.as_slice());
+        }
         cx.must(
             txn.opts.has(Opt::MemoryHook { accepts: false }),
             InvalidArgument,
-        );
-        cx.decide()
-    }
-
-    pub(super) fn buffer_put(
-        &mut self,
-        cx: &Choices<'_>,
-        t: usize,
-        key: Key,
-        value: Val,
-    ) -> Result<(), Kind> {
-        let txn = &mut self.txns[t];
-        txn.check_entry(cx, key, Some(value));
-        cx.decide()?;
-        txn.log.push((key, Some(value), false));
-        let exceeds = |with_pending| txn.measure(with_pending).1 > self.setup.max_bytes;
-        cx.refuse(
-            txn.mode != Mode::Pipelined && exceeds(true),
-            exceeds(false),
-            TransactionTooLarge,
         );
         cx.decide()
     }
@@ -161,32 +155,20 @@ impl Model<'_> {
         back: usize,
     ) -> Result<(), Kind> {
         let (of, len) = self.savepoints[self.savepoints.len() - 1 - back];
-        cx.must(
-            of != t || len.is_none() || self.txns[t].token.is_some(),
-            InvalidArgument,
-        );
-        self.txns[t].check_open(cx)?;
-        let len = len.unwrap();
-        self.txns[t].log.truncate(len);
-        for savepoint in self.savepoints.iter_mut().filter(|it| it.0 == t) {
-            savepoint.1.take_if(|later| *later > len);
-        }
-        let scans = self
-            .slots
-            .iter_mut()
-            .flat_map(|it| [&mut it.scan, &mut it.locking_scan]);
-        for scan in scans.flatten().filter(|scan| scan.view.txn == Some(t)) {
-            scan.since = scan
-                .since
-                .map(|(commits, writes)| (commits, writes.min(len)));
-        }
-        Ok(())
+        self.revert(cx, t, len.filter(|_| of == t))
     }
 
     pub(super) fn flush(&mut self, cx: &Choices<'_>, t: usize) -> Result<(), Kind> {
         self.txns[t].check_open(cx)?;
         if self.txns[t].mode == Mode::Pipelined {
             self.check_queue(cx);
+            if !self.txns[t].stages.is_empty() {
+                cx.must(true, InvalidArgument);
+                self.txns[t]
+                    .failure
+                    .into_iter()
+                    .for_each(|it| cx.may(true, it));
+            }
             cx.decide()?;
             // A dropped call may have been waiting for an earlier flush.
             if !(cx.is_dropped && self.is_busy && cx.either()) {
@@ -198,21 +180,30 @@ impl Model<'_> {
 
     /// Runs a flush. If it fails, any of its keys may be locked.
     fn send_writes(&mut self, cx: &Choices<'_>, t: usize) {
-        let keys = self.txns[t].unflushed_keys();
-        if keys.is_empty() || self.txns[t].failure.is_some() {
+        if self.txns[t].flags.is_empty() || self.txns[t].failure.is_some() {
             return;
         }
+        let txn = &mut self.txns[t];
+        txn.check_buffer(cx, true);
+        txn.replace_flushed_insertions(cx);
+        let (keys, unsent): (Vec<Key>, Vec<Key>) =
+            (txn.unflushed_keys().iter()).partition(|key| txn.sent(**key).is_some());
+        let mut writes = txn.log.split_off(txn.flushed());
+        writes.retain(|it| !unsent.contains(&it.0));
+        txn.log.extend(writes);
         keys.iter().for_each(|key| self.check_prewrite(cx, t, *key));
         for key in keys {
             if !self.txns[t].only_checks(key) {
                 self.lock(cx, t, key, LockKind::Written, Owner::Txn);
             }
         }
-        self.savepoints
-            .iter_mut()
-            .filter(|it| it.0 == t)
-            .for_each(|it| it.1 = None);
+        self.invalidate_savepoints(t, 0);
         let txn = &mut self.txns[t];
+        let (index, taken) = (txn.flushes.len(), take(&mut txn.flags));
+        txn.flushed_keys
+            .extend(taken.into_keys().map(|key| (index, key)));
+        txn.marks.clear();
+        txn.is_discarded = false;
         txn.flushes.push(txn.log.len());
         txn.failure = cx.decide().err();
         if txn.failure.is_some() {
