@@ -2,6 +2,9 @@
 //!
 //! The methods are read from the source of `tikv-core`, so a new one fails this test until a workload calls it with
 //! `call!` or `start!` (`io-mock/src/workload/calls.rs`). The calls are observed in runs without faults.
+//!
+//! Every public method that changes state without a request is called by the model of the API, or
+//! by a workload. The model also draws every `FlagOp`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -32,6 +35,20 @@ const FIRST_RUNS: [(Workload, u64); 13] = [
     (Workload::Serializable, 11),
     (Workload::TxnRegister, 0),
 ];
+/// The folders of the core whose types an application uses. Only drivers use those of the others.
+const OF_APPLICATIONS: [&str; 2] = ["api", "txn"];
+/// Methods whose signatures do not show that they change state.
+const HIDDEN_CHANGES: [&str; 3] = [
+    "Transaction::commit_token",
+    "Transaction::fair_locking",
+    "Transaction::savepoint",
+];
+/// The types whose methods the model calls, each with the source text before such a call.
+const IN_MODEL: [(&str, &str); 3] = [
+    ("MemBuffer", "buffer"),
+    ("Snapshot", "snapshot()"),
+    ("Transaction", ""),
+];
 /// The search ends earlier once every method was called.
 const SEEDS: u64 = 60;
 
@@ -40,6 +57,8 @@ struct Method {
     receiver: String,
     name: String,
     is_async: bool,
+    /// Whether it takes `&mut self`, or takes `&self` and returns no data.
+    changes_state: bool,
     /// The words of its return type.
     returns: Vec<String>,
 }
@@ -59,6 +78,16 @@ pub(crate) fn without_generics(text: &str) -> String {
         is_outside
     };
     text.replace("->", "").chars().filter(is_outside).collect()
+}
+
+/// The text after the closing parenthesis of these arguments.
+fn result_of(arguments: &str) -> &str {
+    let mut depth = 1;
+    let end = arguments.find(|c| {
+        depth += i32::from(c == '(') - i32::from(c == ')');
+        depth == 0
+    });
+    end.map_or("", |end| arguments[end + 1..].trim())
 }
 
 /// The methods of a source that `rustfmt` has formatted, and the types that can be awaited or streamed.
@@ -89,7 +118,13 @@ fn parse(source: &str) -> (Vec<Method>, BTreeSet<String>) {
             if name == "try_next" {
                 lazy.insert(receiver.to_owned());
             }
+            let (_, arguments) = rest.split_once('(').expect("arguments");
+            let result = result_of(arguments);
+            let has_no_data =
+                ["", "-> Result<()>"].contains(&result) || result.contains("DerefMut");
+            let receives = |form| rest.contains(form);
             methods.push(Method {
+                changes_state: receives("&mut self") || receives("&self") && has_no_data,
                 receiver: receiver.to_owned(),
                 name: name.to_owned(),
                 is_async: qualifiers.contains("async"),
@@ -114,6 +149,24 @@ fn sending_methods(source: &str) -> BTreeSet<String> {
     };
     let name = |method: &Method| format!("{}::{}", method.receiver, method.name);
     methods.iter().filter(sends).map(name).collect()
+}
+
+/// The methods that change state and send no request.
+fn changing_methods(source: &str) -> BTreeSet<String> {
+    let changing = parse(source)
+        .0
+        .into_iter()
+        .filter(|it| it.changes_state && !it.is_async);
+    let names = changing.map(|it| format!("{}::{}", it.receiver, it.name));
+    &names.collect() - &sending_methods(source)
+}
+
+/// The source of folders, which are relative to the workspace, without comments.
+fn code_of(folders: &[String]) -> String {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let text: String = folders.iter().map(|it| read_all(&root.join(it))).collect();
+    let code = text.lines().filter(|it| !it.trim_start().starts_with("//"));
+    code.flat_map(|line| [line, "\n"]).collect()
 }
 
 /// All Rust files of a folder as one text.
@@ -174,6 +227,51 @@ fn every_method_that_sends_requests_is_called_by_a_workload() {
 }
 
 #[test]
+fn every_method_that_changes_state_is_called_by_the_model_or_a_workload() {
+    let exempt = [
+        // It only restarts the delays of the application's own retry loop.
+        "Backoff::reset",
+        // It is hidden, and the tests of the compatibility layer call it.
+        "Transaction::check_lock_conflicts",
+    ];
+    let core = code_of(&OF_APPLICATIONS.map(|it| format!("core/src/{it}")));
+    let mut missing = changing_methods(&core);
+    assert!(
+        missing.len() > 30,
+        "the source was not understood: {missing:?}"
+    );
+    missing.extend(HIDDEN_CHANGES.map(str::to_owned));
+    let model = code_of(&["tests/src/searches/model".into()]);
+    let workloads = code_of(&["io-mock/src/workload".into()]);
+    missing.retain(|method| {
+        let (receiver, name) = method.split_once("::").unwrap();
+        match IN_MODEL.iter().find(|it| it.0 == receiver) {
+            // `option_coverage.rs` observes in runs that workloads call the other setters.
+            Some(_) if name.starts_with("set_") && receiver != "MemBuffer" => ![&model, &workloads]
+                .iter()
+                .any(|it| it.contains(&format!(".{name}("))),
+            Some((_, before)) => !model.contains(&format!("{before}.{name}(")),
+            None => !workloads.contains(&format!("{}.{name}(", receiver.to_lowercase())),
+        }
+    });
+    assert_eq!(missing, BTreeSet::from(exempt.map(str::to_owned)));
+}
+
+#[test]
+fn every_operation_on_flags_is_drawn_by_the_model() {
+    let core = code_of(&["core/src/txn/buffer".into()]);
+    let (_, variants) = core.split_once("pub enum FlagOp {").expect("the enum");
+    let mut missing = Vec::from_iter(words(variants.split('}').next().unwrap_or_default()));
+    assert!(
+        missing.len() > 20,
+        "the source was not understood: {missing:?}"
+    );
+    let cases = include_str!("../src/searches/model/buffer_cases.rs");
+    missing.retain(|op| !cases.contains(&format!(", {op}),")));
+    assert!(missing.is_empty(), "the model never draws {missing:?}");
+}
+
+#[test]
 fn every_method_that_sends_requests_is_in_the_table_of_timeouts() {
     let exempt = [
         // They have a time limit of their own.
@@ -227,4 +325,22 @@ impl Rows {
     let expected = ["boxed", "get", "opaque", "scan", "split"].map(|it| format!("Client::{it}"));
     let expected = expected.into_iter().chain(["Rows::try_next".to_owned()]);
     assert_eq!(sending_methods(source), expected.collect());
+}
+
+#[test]
+fn changes_of_state_are_found_in_every_form() {
+    let source = "
+impl Buffer {
+    pub fn new() -> Self {}
+    pub fn stage(&mut self) -> Stage {}
+    pub fn undo(&self, to: Point) -> Result<()> {}
+    pub fn set_hook(&self, hook: impl Fn(Key) -> bool) {}
+    pub fn inner(&self) -> impl DerefMut<Target = Inner> {}
+    pub fn len(&self) -> usize {}
+    pub async fn flush(&self) -> Result<()> {}
+    pub(crate) fn close(&mut self) {}
+}
+";
+    let expected = ["inner", "set_hook", "stage", "undo"].map(|it| format!("Buffer::{it}"));
+    assert_eq!(changing_methods(source), BTreeSet::from(expected));
 }
