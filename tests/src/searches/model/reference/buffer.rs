@@ -88,7 +88,7 @@ impl Model<'_> {
                 txn.check_open(cx)?;
                 let start = txn.stages.pop().unwrap();
                 if !txn.is_discarded {
-                    self.undo(t, start);
+                    self.undo(cx, t, start);
                 }
             }
             BufferCall::Checkpoint => txn.checkpoint = Some(Some(txn.log.len())),
@@ -152,13 +152,13 @@ impl Model<'_> {
         );
         cx.must(txn.is_discarded, TransactionEnded);
         txn.check_open(cx)?;
-        self.undo(t, len.unwrap());
+        self.undo(cx, t, len.unwrap());
         Ok(())
     }
 
     /// Undoes all but the first `len` writes.
-    fn undo(&mut self, t: usize, len: usize) {
-        self.txns[t].undo_writes(len);
+    fn undo(&mut self, cx: &Choices<'_>, t: usize, len: usize) {
+        self.txns[t].undo_writes(cx, len);
         self.invalidate_savepoints(t, len + 1);
         let scans = self
             .slots
@@ -189,18 +189,20 @@ impl Model<'_> {
         if txn.has_ended {
             return;
         }
+        // "Only right after a call of `flush` is there nothing to clear".
+        let keeps_all = txn.is_flush_explicit && txn.flags.is_empty();
+        txn.is_partial |= !txn.flushes.is_empty() && !keeps_all;
         let flushed = txn.flushed();
         txn.log.truncate(flushed);
         txn.flags.clear();
         txn.marks.clear();
         txn.stages.clear();
         txn.is_discarded = false;
-        txn.is_partial = !txn.flushes.is_empty();
         let is_pessimistic = txn.mode == Mode::Pessimistic;
         for lock in txn.locks.values_mut().filter(|_| is_pessimistic) {
             lock.reset(cx);
         }
-        self.undo(t, flushed);
+        self.undo(cx, t, flushed);
         self.invalidate_savepoints(t, 0);
     }
 }

@@ -9,8 +9,8 @@ pub(super) enum Check {
     None,
     /// "The commit fails if another transaction has written the key since this one began."
     Promised,
-    /// "A key that was locked before the write is protected by its lock instead." The commit need
-    /// not check a key whose conflict a statement has reported either.
+    /// "A key that was locked before it first got this flag is protected by its lock instead." The
+    /// commit need not check a key whose conflict a statement has reported either.
     Optional,
 }
 
@@ -19,6 +19,8 @@ pub(super) struct Flags {
     is_presumed: bool,
     was_presumed: bool,
     pub(super) is_new: bool,
+    /// `SetNewlyInserted` "has no effect after a deletion without it".
+    has_deleted_row: bool,
     /// Whether the key is asserted to exist, or not to exist.
     assertion: Option<bool>,
     check: Check,
@@ -57,15 +59,12 @@ impl Txn {
     }
 
     pub(super) fn store(&mut self, key: Key, value: Option<Val>, ops: &[FlagOp]) {
-        let (earlier, replaces_deletion) = (self.flags(key), self.buffered(key) == Some(None));
-        self.log.push((key, value, earlier));
+        self.log.push((key, value, self.flags(key)));
         // The check for conflicts: "A write without it ... clears the flag".
         self.flags.entry(key).or_default().check = Check::None;
         self.update_flags(key, ops);
-        // `SetNewlyInserted`: "A write that replaces a deletion ignores this".
-        if replaces_deletion {
-            self.flags.entry(key).or_default().is_new &= earlier.is_new;
-        }
+        let flags = self.flags.entry(key).or_default();
+        flags.has_deleted_row |= value.is_none() && !flags.is_new;
     }
 
     pub(super) fn update_flags(&mut self, key: Key, ops: &[FlagOp]) {
@@ -77,7 +76,7 @@ impl Txn {
                 SetPresumeKeyNotExists => flags.is_presumed = true,
                 DelPresumeKeyNotExists => flags.is_presumed = false,
                 SetPreviousPresumeKeyNotExists => flags.was_presumed = true,
-                SetNewlyInserted => flags.is_new = true,
+                SetNewlyInserted => flags.is_new |= !flags.has_deleted_row,
                 SetAssertExist => flags.assertion = Some(true),
                 SetAssertNotExist => flags.assertion = Some(false),
                 SetAssertUnknown | SetAssertNone => flags.assertion = None,
@@ -112,7 +111,7 @@ impl Txn {
     }
 
     /// Undoes all but the first `len` writes. `FlagOp` lists the three effects on the flags.
-    pub(super) fn undo_writes(&mut self, len: usize) {
+    pub(super) fn undo_writes(&mut self, cx: &Choices<'_>, len: usize) {
         let undone = self.log.split_off(len);
         for key in KEYS {
             let Some((_, _, earlier)) = undone.iter().find(|it| it.0 == key) else {
@@ -131,6 +130,8 @@ impl Txn {
                 flags.was_presumed &= earlier.was_presumed;
                 flags.is_new &= earlier.is_new;
             }
+            // The documentation does not say whether a deletion still counts once it is undone.
+            flags.has_deleted_row = cx.pick([flags.has_deleted_row, earlier.has_deleted_row]);
             flags.is_presumed |= earlier.is_presumed;
             if earlier.check != Check::None {
                 flags.check = earlier.check;

@@ -75,6 +75,8 @@ struct Txn {
     checkpoint: Option<Option<usize>>,
     limits: Limits,
     is_discarded: bool,
+    /// Whether `flush` was called since the last automatic flush.
+    is_flush_explicit: bool,
     /// Whether the buffer was reset after a flush.
     is_partial: bool,
     /// The length of the log at each flush.

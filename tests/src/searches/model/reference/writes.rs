@@ -96,6 +96,7 @@ impl Model<'_> {
             let is_certain = !self.is_busy && cx.observed().is_ok();
             if cx.between(is_certain, true) {
                 self.send_writes(cx, t);
+                self.txns[t].is_flush_explicit = false;
             }
         }
         let txn = &self.txns[t];
@@ -173,6 +174,7 @@ impl Model<'_> {
             // A dropped call may have been waiting for an earlier flush.
             if !(cx.is_dropped && self.is_busy && cx.either()) {
                 self.send_writes(cx, t);
+                self.txns[t].is_flush_explicit = true;
             }
         }
         self.txns[t].failure.map_or(Ok(()), Err)
