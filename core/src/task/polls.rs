@@ -13,7 +13,7 @@ use crate::base::{Instant, Mutex};
 /// A loop over a buffered stream can wait for up to three times this long in each iteration, and
 /// the stream's calls wait for all earlier iterations. So it is far below a usual timeout.
 pub(crate) const POLL_WAIT: Duration = Duration::from_millis(25);
-/// The factor by which a call [gets more time](PollCheck::extend_after_miss).
+/// The factor by which a call [gets more time](PollCheck::extend).
 const POLL_WAIT_GROWTH: u32 = 3;
 /// The most time for a poll. Another call can wait for this three times: for the call in turn, for
 /// the calls behind that one, and for locks. Together, that must stay below the promised second.
@@ -83,10 +83,15 @@ impl PollCheck {
     pub(crate) fn extend_after_miss(&self) -> bool {
         let has_missed_poll = self.take_missed_poll();
         if has_missed_poll {
-            let wait = &mut self.0.lock().wait;
-            *wait = POLL_WAIT_MAX.min(*wait * POLL_WAIT_GROWTH);
+            self.extend();
         }
         has_missed_poll
+    }
+
+    /// Gives the call more time for its polls, up to a limit.
+    pub(crate) fn extend(&self) {
+        let wait = &mut self.0.lock().wait;
+        *wait = POLL_WAIT_MAX.min(*wait * POLL_WAIT_GROWTH);
     }
 
     #[inline]

@@ -131,6 +131,7 @@ impl TxnAttempts<'_> {
             Err(error) => match (error, &self.reservation) {
                 (Error::Locked(lock), Some(reservation)) if reservation.has_left_queue() => {
                     self.queued_ts = reservation.unused_start_ts();
+                    self.turns.keep_first_key(&self.machine);
                     AttemptEvent::LocksStalled(lock)
                 }
                 (error, _) => AttemptEvent::LocksFailed(Box::new(error)),

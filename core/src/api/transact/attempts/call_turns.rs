@@ -132,6 +132,15 @@ impl<'a> CallTurns<'a> {
         Ok(lock_turn.map_or(Position::InTurn, KeyTurn::position))
     }
 
+    /// Keeps the exclusive turn of only the first key to be locked, whose holder is stuck. The calls
+    /// on the other keys have waited for a whole hold already.
+    pub(super) fn keep_first_key(&mut self, machine: &AttemptMachine) {
+        let plan = machine.keys().lock_plan();
+        let keys = plan.first_key().cloned().into_iter().collect();
+        let claim = self.new_claim(Lane::Exclusive, keys, machine.retries(), self.io.now());
+        self.attempt_turn = Some(self.key_turns.take_at_once(self.io, claim));
+    }
+
     /// Notes that a lock request without priority has `waited` in TiKV.
     pub(super) fn note_lock_wait(&self, waited: Duration) {
         if let Some(turn) = &self.lock_turn {

@@ -106,6 +106,7 @@ struct TurnWaiter {
 
 struct Holder {
     id: u64,
+    rank: Rank,
     began: Instant,
     /// The end of its hold.
     limit: Instant,
@@ -187,6 +188,14 @@ impl TurnQueues {
         } else {
             Position::Released
         }
+    }
+
+    /// Whether a claim that is in no queue ranks before all calls on its keys.
+    pub(super) fn ranks_first(&self, claim: &Claim) -> bool {
+        let queues = claim.keys.iter().filter_map(|key| self.queues.get(key));
+        let waiting = queues.filter_map(|queue| Some(queue.waiting.first()?.0));
+        let in_turn = self.holders(&claim.keys).map(|holder| holder.rank);
+        waiting.chain(in_turn).all(|rank| claim.rank < rank)
     }
 
     /// The times of the turns of these keys; `None` if all keys are free.
@@ -404,6 +413,7 @@ impl TurnQueues {
             let queue = self.queues.entry(key.clone()).or_default();
             queue.holders.push(Holder {
                 id,
+                rank: claim.rank,
                 began: now,
                 limit: now + claim.hold,
                 polls: claim.polls.clone(),

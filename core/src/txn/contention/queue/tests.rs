@@ -100,6 +100,22 @@ fn calls_that_are_not_polled_lose_their_turns_within_three_checks() {
 }
 
 #[test]
+fn a_claim_ranks_first_only_before_the_calls_in_turn_and_those_that_wait() {
+    let since = |keys, millis| claim(keys, Rank::InTime(at(millis)));
+    let calls = Calls::new(1, vec![since("a", 5), since("a", 3), since("b", 2)]);
+    for (keys, millis, expected) in [
+        ("a", 2, true),
+        ("a", 3, false),
+        ("ab", 2, false),
+        ("ab", 1, true),
+        ("c", 9, true),
+    ] {
+        let is_first = calls.queues.ranks_first(&since(keys, millis));
+        assert_eq!(is_first, expected, "{keys}, {millis}");
+    }
+}
+
+#[test]
 fn the_oldest_call_is_next_and_late_ones_go_last() {
     let since = |millis| Rank::InTime(at(millis));
     let late = |millis| Rank::Late(Reverse(at(millis)));
