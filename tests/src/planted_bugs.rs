@@ -51,12 +51,15 @@ const OF_DRIVER: [client::Bug; 2] = [
     client::Bug::SilentStreamKept,
 ];
 
+/// No workload resets a buffer.
+const OF_MODEL: [client::Bug; 1] = [client::Bug::LockAgainAfterReset];
+
 impl Mistake {
     /// Every mistake that the simulator can find with its own driver.
     pub fn all() -> impl Iterator<Item = Mistake> {
         let clients = client::Bug::ALL
             .iter()
-            .filter(|bug| !OF_DRIVER.contains(bug));
+            .filter(|bug| !OF_DRIVER.contains(bug) && !OF_MODEL.contains(bug));
         let clients = clients.copied().map(Place::Client);
         let clusters = cluster::Bug::ALL.iter().copied().map(Place::ClusterState);
         clients.chain(clusters).map(Mistake)
@@ -65,6 +68,11 @@ impl Mistake {
     /// The mistakes of the tokio driver. Only runs through that driver find them, so they are not in the table.
     pub fn of_driver() -> impl Iterator<Item = Mistake> {
         OF_DRIVER.into_iter().map(Place::Client).map(Mistake)
+    }
+
+    /// The mistakes that only the model of the API finds. They are not in the table either.
+    pub fn of_model() -> impl Iterator<Item = Mistake> {
+        OF_MODEL.into_iter().map(Place::Client).map(Mistake)
     }
 
     /// The name on a command line.

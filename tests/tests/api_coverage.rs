@@ -158,7 +158,7 @@ fn changing_methods(source: &str) -> BTreeSet<String> {
         .into_iter()
         .filter(|it| it.changes_state && !it.is_async);
     let names = changing.map(|it| format!("{}::{}", it.receiver, it.name));
-    &names.collect() - &sending_methods(source)
+    &names.collect::<BTreeSet<_>>() - &sending_methods(source)
 }
 
 /// The source of folders, which are relative to the workspace, without comments.

@@ -63,6 +63,7 @@ pub const ALL: &[Search] = searches![
     model::overlapping_calls_end_although_some_are_not_polled,
     model::range_deletions_under_locks_agree_with_the_reference,
     model::the_client_agrees_with_the_reference,
+    model::the_planted_bugs_of_the_buffer_are_found,
     modes::a_pipelined_load_is_all_or_nothing,
     modes::no_update_is_lost_in_any_mode,
     random_calls::calls_that_run_together_hold_exactly_their_locks,

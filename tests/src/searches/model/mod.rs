@@ -60,6 +60,7 @@ use self::cases::Case;
 use self::check::Failure;
 pub(super) use self::overlap::overlapping_calls_end_although_some_are_not_polled;
 use self::reach::Reached;
+use crate::planted_bugs::Mistake;
 
 const CASES: u64 = 1_500;
 /// Bounds the time of a failing test.
@@ -179,6 +180,17 @@ pub(super) fn calls_of_the_buffer_agree_with_the_reference() {
     run_cases(&buffer_cases::cases(), seeds, |events| reached.add(events));
     if is_default {
         reached.assert_complete(reach::OF_THE_BUFFER);
+    }
+}
+
+pub(super) fn the_planted_bugs_of_the_buffer_are_found() {
+    let cases = buffer_cases::cases();
+    for mistake in Mistake::of_model() {
+        let is_found = (0..CASES).any(|seed| {
+            let case = draw(&cases, seed).current();
+            Mistake::with(Some(mistake), || run::run(&case).is_err()) && run::run(&case).is_ok()
+        });
+        assert!(is_found, "no case finds {mistake}");
     }
 }
 

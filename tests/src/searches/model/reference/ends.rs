@@ -280,7 +280,11 @@ impl Model<'_> {
             cx.refuse(has(Opt::CommitAfter(At::Future)), writes, CommitTsLag);
             self.check_queue(cx);
         }
-        let is_unlocked = |key: &Key| txn.commits_pessimistically() && txn.held(*key).is_none();
+        // `commit_token`: "has written other keys without locking them or asking for a check".
+        let is_unlocked = |key: &Key| {
+            let has_check = txn.check(*key) != Check::None || txn.flags(*key).presumes_absent();
+            txn.commits_pessimistically() && txn.held(*key).is_none() && !has_check
+        };
         let is_excluded = validates || txn.token.is_some() && locked.iter().any(is_unlocked);
         let is_plain = writes
             && !is_excluded

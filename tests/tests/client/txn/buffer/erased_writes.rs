@@ -74,7 +74,8 @@ fn a_clone_cannot_remove_writes_from_a_commit_that_waits() {
         let flagged = txn.buffer().update_flags(b"k", &[FlagOp::SetNewlyInserted]);
         flagged.expect("the key is short");
     }
-    let changes: [(fn(&Transaction), bool); 3] = [(reset, true), (flag, true), (replace, false)];
+    type Change = fn(&Transaction);
+    let changes: [(Change, bool); 3] = [(reset, true), (flag, true), (replace, false)];
     for (change, commits) in changes {
         for is_pipelined in [false, true] {
             calm(&[]).run(async move |sim| {
