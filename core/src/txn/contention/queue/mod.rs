@@ -190,12 +190,23 @@ impl TurnQueues {
         }
     }
 
-    /// Whether a claim that is in no queue ranks before all calls on its keys.
-    pub(super) fn ranks_first(&self, claim: &Claim) -> bool {
+    /// Brings back a call that has missed its turn, and is being polled now. Returns whether it is
+    /// the oldest call on its keys.
+    ///
+    /// The oldest call gets the turn at once, beside any calls that have it. If it waited, calls that
+    /// are polled slowly could take the turn from each other for ever. Any other call waits again.
+    pub(super) fn resume(&mut self, id: u64, claim: &Claim, now: Instant) -> bool {
         let queues = claim.keys.iter().filter_map(|key| self.queues.get(key));
-        let waiting = queues.filter_map(|queue| Some(queue.waiting.first()?.0));
-        let in_turn = self.holders(&claim.keys).map(|holder| holder.rank);
-        waiting.chain(in_turn).all(|rank| claim.rank < rank)
+        let waiting = queues.filter_map(|queue| queue.waiting.first().copied());
+        let in_turn = self.holders(&claim.keys).map(|it| (it.rank, it.id));
+        let is_oldest = waiting.chain(in_turn).all(|other| (claim.rank, id) < other);
+        if is_oldest {
+            self.add_holder(id, claim, now);
+            self.after_change();
+        } else {
+            self.requeue(id, claim, now);
+        }
+        is_oldest
     }
 
     /// The times of the turns of these keys; `None` if all keys are free.

@@ -100,18 +100,22 @@ fn calls_that_are_not_polled_lose_their_turns_within_three_checks() {
 }
 
 #[test]
-fn a_claim_ranks_first_only_before_the_calls_in_turn_and_those_that_wait() {
+fn a_call_that_has_missed_its_turn_gets_it_at_once_only_if_it_is_the_oldest() {
     let since = |keys, millis| claim(keys, Rank::InTime(at(millis)));
-    let calls = Calls::new(1, vec![since("a", 5), since("a", 3), since("b", 2)]);
     for (keys, millis, expected) in [
-        ("a", 2, true),
-        ("a", 3, false),
-        ("ab", 2, false),
-        ("ab", 1, true),
-        ("c", 9, true),
+        ("a", 2, Position::InTurn),
+        ("a", 3, Position::Waiting),
+        ("ab", 2, Position::Waiting),
+        ("ab", 1, Position::InTurn),
+        ("c", 9, Position::InTurn),
     ] {
-        let is_first = calls.queues.ranks_first(&since(keys, millis));
-        assert_eq!(is_first, expected, "{keys}, {millis}");
+        let mut queues = Calls::new(1, vec![since("a", 5), since("a", 3), since("b", 2)]).queues;
+        let claim = since(keys, millis);
+        let is_oldest = queues.resume(9, &claim, at(0));
+        queues.check_invariants();
+        let position = queues.poll_position(9, &claim.keys, Waker::noop());
+        assert_eq!(position, expected, "{keys}, {millis}");
+        assert_eq!(is_oldest, position == Position::InTurn);
     }
 }
 

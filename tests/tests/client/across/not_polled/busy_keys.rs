@@ -71,3 +71,33 @@ fn a_call_that_is_polled_slowly_commits_among_other_writers() {
         });
     }
 }
+
+#[test]
+fn calls_that_are_all_polled_slowly_commit_or_end_at_their_timeout() {
+    for (count, interval, must_commit) in [(3, 60, true), (3, 300, true), (8, 500, false)] {
+        for write in [Write::Update, Write::TwoKeys] {
+            data_centre().run(async |sim| {
+                let client = client_with(&sim, |_| {}).await?.with_timeout(10 * SECOND);
+                slow_writes(&sim, ms(5));
+                let calls = (0..count).map(async |index| {
+                    sim.sleep(ms(index * interval / count)).await;
+                    let mut call = pin!(write.run(&client));
+                    loop {
+                        if let Some(result) = poll_immediate(&mut call).await {
+                            return result;
+                        }
+                        sim.sleep(ms(interval)).await;
+                    }
+                });
+                let calls = futures_util::future::join_all(calls);
+                let results = sim.within(12 * SECOND, calls).await;
+                let case = format!("{count} of {write:?}, every {interval} ms");
+                for result in results.expect(&case) {
+                    let is_timeout = matches!(result, Err(Error::DeadlineExceeded(_)));
+                    assert!(result.is_ok() || is_timeout && !must_commit, "{case}");
+                }
+                Ok(())
+            });
+        }
+    }
+}
