@@ -403,9 +403,21 @@ impl Model<'_> {
             self.count("transact", &begun);
         }
         let t = begun?;
+        self.txns[t].is_retry = self.slots[s].txn.is_some_and(|it| self.txns[it].is_retried);
         self.drop_handle(s, Handle::All);
         self.slots[s].txn = Some(t);
         Ok(())
+    }
+
+    /// Whether `transact` may have run this attempt only to see if it still needs a locked key, and
+    /// it does. The call then goes on waiting for the lock, without a commit.
+    fn needs_awaited_key(&self, t: usize) -> bool {
+        let txn = &self.txns[t];
+        let is_awaited =
+            |key| (txn.sent(key).is_some() || txn.is_locked(key)) && self.blocked(t, key, false).1;
+        txn.is_retry
+            && !matches!(txn.mode, Mode::Pessimistic | Mode::Pipelined)
+            && KEYS.into_iter().any(is_awaited)
     }
 
     pub(super) fn end_attempt(
@@ -418,7 +430,9 @@ impl Model<'_> {
         // The future may also be dropped during the backoff, or while the next attempt begins.
         let is_dropped_now = cx.is_dropped && cx.either();
         let mut result = error.map_or(Ok(()), Err);
-        if error.is_none() {
+        if error.is_none() && self.needs_awaited_key(t) && cx.either() {
+            result = Err(WriteConflict);
+        } else if error.is_none() {
             result = self.commit_counted(cx, t, is_dropped_now).map(drop);
         } else if self.txns[t].mode == Mode::Pessimistic && !is_retryable(error) {
             // `transact` checks its locks before it returns the error. After a timeout, that check
@@ -454,6 +468,7 @@ impl Model<'_> {
                     self.count("timestamp", &Ok::<_, Kind>(()));
                 }
             }
+            self.txns[t].is_retried = true;
             return Err(Retried);
         }
         // An error that no request has caused may count as the closure's own.

@@ -105,6 +105,10 @@ struct Txn {
     /// Whether `settle` has rolled the transaction back.
     is_aborted: bool,
     is_managed: bool,
+    /// Whether `transact` has made another attempt after this one.
+    is_retried: bool,
+    /// Whether `transact` has made an attempt before this one.
+    is_retry: bool,
     has_crashed: bool,
     has_ended: bool,
 }
