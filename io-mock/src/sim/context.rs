@@ -53,7 +53,7 @@ pub struct Sim {
     #[cfg(any(test, feature = "workloads"))]
     pub(super) settlements: Arc<Mutex<check::settled::Settlements>>,
     #[cfg(any(test, feature = "workloads"))]
-    pub(super) pauses: Arc<Mutex<super::unpolled::Pauses>>,
+    pub(super) pauses: Arc<Mutex<super::pauses::Pauses>>,
 }
 
 /// The interval of checks whether faults have ended.
@@ -112,7 +112,7 @@ impl Sim {
             #[cfg(any(test, feature = "workloads"))]
             settlements: Arc::default(),
             #[cfg(any(test, feature = "workloads"))]
-            pauses: Arc::new(Mutex::new(super::unpolled::Pauses::new(seed))),
+            pauses: Arc::new(Mutex::new(super::pauses::Pauses::new(seed))),
             rng: Arc::new(Mutex::new(SimRng::stream(seed, "application"))),
             #[cfg(any(test, feature = "workloads"))]
             survivors: super::survivors::Survivors::default(),

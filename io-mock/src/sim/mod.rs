@@ -35,7 +35,7 @@
 //! | `repeats` | the check that no call retries without a wait |
 //! | `lock_expiry` | the check that no lock expires in a run without faults |
 //! | `reported_locks` | the locks that stores have reported, which errors must name |
-//! | `unpolled` | the futures that the built-in workloads keep and do not poll |
+//! | `unpolled`, `pauses` | the futures that the built-in workloads keep and do not poll |
 //! | `state` | virtual time, the cluster, messages in flight, and the injection of faults |
 //! | `runtime` | the executor of tasks, tokio's runtime around it, and the driver of clients |
 //!
@@ -56,6 +56,8 @@ mod digest;
 mod fault_plan;
 mod lock_expiry;
 mod operations;
+#[cfg(any(test, feature = "workloads"))]
+mod pauses;
 mod process;
 mod profile;
 mod protocol_checks;

@@ -24,8 +24,18 @@ pub(super) struct Episode {
 
 impl Episode {
     pub(super) async fn begin(sim: &Sim, name: &'static str) -> Result<Self> {
+        Self::begin_with(sim, name, |_| {}).await
+    }
+
+    /// Begins an episode that needs a change of the drawn configuration.
+    pub(super) async fn begin_with(
+        sim: &Sim,
+        name: &'static str,
+        change: fn(&mut ProtocolConfig),
+    ) -> Result<Self> {
         let rng = &mut sim.rng(&format!("layout of episode {name}"));
-        let config = draw_config(rng);
+        let mut config = draw_config(rng);
+        change(&mut config);
         sim.log(|| format!("episode {name} with {:?}, {:?}", config.stores, config.txn));
         let cluster = sim.cluster();
         // The locks of other episodes must not be in its regions, where they would delay a feed.

@@ -42,6 +42,6 @@ pub(super) async fn run(sim: &Sim) -> CheckResult {
     feeds::follow_beside_calls(Episode::begin(sim, "feed").await?).await?;
     feeds::start_in_outage(Episode::begin(sim, "outage").await?).await?;
     barriers::run(Episode::begin(sim, "barrier").await?).await?;
-    moving_keys::run(Episode::begin(sim, "moving").await?).await?;
+    moving_keys::run(Episode::begin_with(sim, "moving", moving_keys::configure).await?).await?;
     sim.check().protocol_checks()
 }

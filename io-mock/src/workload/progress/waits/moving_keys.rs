@@ -10,7 +10,8 @@ use std::time::Duration;
 use futures_util::future::{Either, select, try_join_all};
 use tikv_core::driver::Instant;
 use tikv_core::{
-    Error, Key, Result, Timestamp, Transaction, TransactionClient, TransactionOptions,
+    Error, Key, ProtocolConfig, Result, Timestamp, Transaction, TransactionClient,
+    TransactionOptions,
 };
 
 use super::episode::{Episode, KEYS};
@@ -49,6 +50,12 @@ struct Round {
     /// The time that a closure works between its read and its writes.
     work: Duration,
     timeout: Option<Duration>,
+}
+
+/// A commit must send both of its keys at once. Otherwise it waits for the lock on its first key, as
+/// any commit does, and can't know that the pointer has moved.
+pub(super) fn configure(config: &mut ProtocolConfig) {
+    config.txn.commit_concurrency = config.txn.commit_concurrency.max(2);
 }
 
 pub(super) async fn run(episode: Episode) -> CheckResult {
