@@ -35,9 +35,13 @@ impl ReportedLocks {
             if let Some(lock) = &error.locked {
                 self.add(now, lock);
             }
-            // A read that checks for newer versions gets a lock as a conflict.
+            // A read that checks for newer versions gets a lock as a conflict. So does a lock
+            // request that has waited, if the holder has rolled back.
             if let Some(conflict) = &error.conflict
-                && conflict.reason() == Reason::RcCheckTs
+                && matches!(
+                    conflict.reason(),
+                    Reason::RcCheckTs | Reason::PessimisticRetry
+                )
                 && conflict.conflict_commit_ts == 0
             {
                 let keys = self.0.entry(conflict.conflict_ts).or_default();

@@ -110,9 +110,10 @@ impl Called {
         (self.receiver, self.name) == ("Transaction", "commit") || self.is_whole_transaction()
     }
 
-    /// Whether the call may return the error of an earlier flush or lock call of its transaction.
+    /// Whether the call may return the error of an earlier flush or lock call of its transaction, or
+    /// that of a read which an earlier step of its scan has begun.
     pub(super) fn reports_earlier_errors(self) -> bool {
-        self.given == Given::Pipelined
+        self.given == Given::Pipelined || matches!(self.receiver, "Scan" | "ScanForUpdate")
     }
 
     fn is_whole_transaction(self) -> bool {
