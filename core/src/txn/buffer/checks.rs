@@ -43,6 +43,16 @@ impl MemBuffer {
         }
     }
 
+    /// Notes that an entry, which had the flags `old`, is flagged as newly inserted and keeps its
+    /// write. If that is a deletion without the flag, it must still be sent.
+    pub(super) fn on_flagged_as_new(&mut self, id: EntryId, old: KeyFlags) {
+        let slot = self.table.slot_mut(id);
+        let is_deletion = |at| self.log.record(at).is_deletion();
+        if slot.head().is_some_and(is_deletion) && !old.contains(KeyFlags::NEWLY_INSERTED) {
+            slot.set_deleted_row(true);
+        }
+    }
+
     /// Notes that an undo to `position` has made `at` the newest write of an entry again.
     pub(super) fn on_restore(&mut self, id: EntryId, at: RecordIndex, position: RecordIndex) {
         // A write from `position` on is about to be undone too.

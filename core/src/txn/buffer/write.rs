@@ -306,6 +306,8 @@ impl MemBuffer {
         }
         if let Some(at) = replaced {
             self.on_replace(id, at, old_flags);
+        } else if flags.contains(KeyFlags::NEWLY_INSERTED) {
+            self.on_flagged_as_new(id, old_flags);
         }
 
         match change {

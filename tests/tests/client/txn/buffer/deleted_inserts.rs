@@ -138,6 +138,22 @@ fn an_undo_restores_an_insertion_with_its_check() {
 }
 
 #[test]
+fn a_deletion_is_stored_although_it_is_itself_flagged_as_newly_inserted_afterwards() {
+    for (options, other) in transactions() {
+        calm(&["m"]).run(async |sim| {
+            let client = with_old(&sim, &["k"]).await?;
+            let txn = client.begin_with(options.clone()).await?;
+            txn.put(other, "1").await?;
+            txn.buffer().delete(b"k")?;
+            txn.buffer().update_flags(b"k", &[SetNewlyInserted])?;
+            txn.commit().await?;
+            assert_eq!(client.get("k").await?, None, "{options:?}");
+            Ok(())
+        });
+    }
+}
+
+#[test]
 fn a_deletion_is_stored_although_the_key_is_later_flagged_as_newly_inserted() {
     for (options, other) in transactions() {
         calm(&["m"]).run(async |sim| {
