@@ -9,7 +9,7 @@ use crate::backoff::budget;
 use crate::base::{BackoffKind, Error, Instant, Mutex, Result, Timestamp, boxed};
 use crate::call::{Call, CallOptions};
 use crate::driver::Io;
-use crate::pd::PdClient;
+use crate::pd::{Grant, PdClient};
 use crate::task::Flights;
 use crate::telemetry::metrics::AdminMeasure;
 
@@ -21,6 +21,8 @@ const FAR_RETRIES_MAX: u32 = 10;
 const FAR_BACKOFF_MAX: Duration = Duration::from_millis(100);
 /// The least age at which the low-resolution timestamp is refreshed before it expires.
 const EARLY_REFRESH_MIN: Duration = Duration::from_secs(1);
+/// The longest request whose end counts as the time at which PD has granted its timestamp.
+const PROMPT_GRANT_MAX: Duration = Duration::from_secs(1);
 
 /// PD's timestamps (client-go: `oracle.Oracle`).
 pub(crate) struct TimestampSource {
@@ -28,7 +30,7 @@ pub(crate) struct TimestampSource {
     granted: Mutex<NewestGrant>,
     /// The timestamp of `granted`, to be read without the lock.
     newest: AtomicU64,
-    /// PD's clock minus the driver's when that timestamp arrived, in microseconds and wrapping.
+    /// PD's clock minus the driver's when that timestamp was granted, in microseconds and wrapping.
     clock_offset: AtomicU64,
     call_options: Arc<CallOptions>,
     refreshes: Arc<Flights<(), ()>>,
@@ -43,7 +45,28 @@ pub(crate) struct TimestampSource {
 #[derive(Clone, Copy, Default)]
 struct NewestGrant {
     ts: Timestamp,
-    received_at: Instant,
+    granted_at: Instant,
+}
+
+impl NewestGrant {
+    /// The record of a later `grant`, whose request has ended at `ended_at`.
+    ///
+    /// A request ends when its future is polled, which can be minutes after the response. With that
+    /// time, all versions would seem younger than they are, and skip the check of the safe point.
+    /// So after a slow request, the previous grant decides. If there is none, the earliest possible
+    /// time is the safe one.
+    fn followed_by(self, grant: Grant, ended_at: Instant) -> Self {
+        let Grant { ts, requested_at } = grant;
+        let granted_at = if ended_at.since(requested_at) <= PROMPT_GRANT_MAX {
+            ended_at
+        } else if self.ts.is_zero() {
+            requested_at
+        } else {
+            let gap = Duration::from_millis(ts.physical_ms() - self.ts.physical_ms());
+            (self.granted_at + gap).clamp(requested_at, ended_at)
+        };
+        NewestGrant { ts, granted_at }
+    }
 }
 
 impl TimestampSource {
@@ -73,13 +96,13 @@ impl TimestampSource {
     /// at it could miss a commit.
     pub(crate) async fn timestamp(&self, call: &mut Call<'_>) -> Result<Timestamp> {
         let mut far_retries = 0;
-        let ts = loop {
+        let grant = loop {
             let before = self.newest();
             match self.pd.timestamp(call).await? {
-                ts if ts > before => break ts,
+                grant if grant.ts > before => break grant,
                 // A driver detects a regression only among the timestamps of one server, so a
                 // regression after a change of server is caught here.
-                ts => {
+                Grant { ts, .. } => {
                     boxed(back_off_after_regression(
                         &self.pd,
                         call,
@@ -93,19 +116,20 @@ impl TimestampSource {
         };
         // Another caller of the same batch may have recorded a newer timestamp, and then the lock
         // is not needed.
-        if ts > self.newest() {
-            self.record_grant(ts, call.ended_at());
+        if grant.ts > self.newest() {
+            self.record_grant(grant, call.ended_at());
         }
-        Ok(ts)
+        Ok(grant.ts)
     }
 
-    fn record_grant(&self, ts: Timestamp, received_at: Instant) {
+    fn record_grant(&self, grant: Grant, ended_at: Instant) {
         let mut granted = self.granted.lock();
-        if ts <= granted.ts {
+        if grant.ts <= granted.ts {
             return;
         }
-        *granted = NewestGrant { ts, received_at };
-        let offset = (ts.physical_ms() * 1_000).wrapping_sub(received_at.as_nanos() / 1_000);
+        *granted = granted.followed_by(grant, ended_at);
+        let NewestGrant { ts, granted_at } = *granted;
+        let offset = (ts.physical_ms() * 1_000).wrapping_sub(granted_at.as_nanos() / 1_000);
         // The offset is stored first: `age_of` reads it as soon as `newest` is not zero.
         self.clock_offset.store(offset, Ordering::Relaxed);
         self.newest.store(ts.as_u64(), Ordering::Release);
@@ -114,9 +138,9 @@ impl TimestampSource {
     /// A recent timestamp, for the age of locks. It lags, so a lock may be found expired late, but
     /// never early. (client-go: `GetLowResolutionTimestamp`)
     pub(crate) async fn low_resolution(&self, call: &mut Call<'_>) -> Result<Timestamp> {
-        let NewestGrant { ts, received_at } = *self.granted.lock();
+        let NewestGrant { ts, granted_at } = *self.granted.lock();
         let interval = call.config().oracle.low_resolution_interval;
-        if !ts.is_zero() && call.now().since(received_at) < interval {
+        if !ts.is_zero() && call.now().since(granted_at) < interval {
             return Ok(ts);
         }
         self.timestamp(call).await
@@ -141,7 +165,7 @@ impl TimestampSource {
     pub(crate) fn refresh_at_lag(self: &Arc<Self>, io: &Io<'_>, lag: Duration) -> Instant {
         let refreshed_at = Instant::from_nanos(self.refreshed_at.load(Ordering::Relaxed));
         let now = io.now();
-        let due = refreshed_at.max(self.granted.lock().received_at) + lag;
+        let due = refreshed_at.max(self.granted.lock().granted_at) + lag;
         if now < due {
             return due;
         }
@@ -188,7 +212,7 @@ impl TimestampSource {
     /// The lag of the newest known timestamp behind PD's clock, if that runs as fast as the
     /// driver's.
     pub(crate) fn lag(&self, now: Instant) -> Duration {
-        now.since(self.granted.lock().received_at)
+        now.since(self.granted.lock().granted_at)
     }
 
     /// The age of a version by an estimate of PD's clock; `Duration::MAX` before the first
@@ -251,4 +275,37 @@ async fn back_off_after_regression(
     let cap = is_far.then_some(FAR_BACKOFF_MAX);
     let cause = pd.reject_timestamp(call, message);
     call.back_off_at_most(cap, BackoffKind::PdRpc, cause).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_end_of_a_slow_request_is_not_taken_for_the_time_of_its_grant() {
+        let at = Instant::from_millis;
+        // PD's clock is 50 s ahead of the driver's.
+        let previous = NewestGrant {
+            ts: Timestamp::new(51_000, 0),
+            granted_at: at(1_000),
+        };
+        // Each request begins at 2 s.
+        for (previous, physical_ms, ended_at, expected) in [
+            (previous, 52_100, 3_000, 3_000),
+            (previous, 52_100, 3_001, 2_100),
+            (previous, 59_000, 9_500, 9_000),
+            // PD's clock has stood still, or has jumped.
+            (previous, 51_000, 9_500, 2_000),
+            (previous, 99_000, 9_500, 9_500),
+            (NewestGrant::default(), 52_100, 3_000, 3_000),
+            (NewestGrant::default(), 52_100, 9_500, 2_000),
+        ] {
+            let grant = Grant {
+                ts: Timestamp::new(physical_ms, 1),
+                requested_at: at(2_000),
+            };
+            let granted_at = previous.followed_by(grant, at(ended_at)).granted_at;
+            assert_eq!(granted_at, at(expected), "{physical_ms} until {ended_at}");
+        }
+    }
 }

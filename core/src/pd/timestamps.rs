@@ -21,12 +21,21 @@ use super::gc::NULL_KEYSPACE;
 use super::{PdClient, is_final, is_unimplemented};
 use crate::backoff::{Service, budget};
 use crate::base::{
-    Advertiser, BackoffKind, Error, KeyMode, OnDrop, Result, Timestamp, TransportError, Why, boxed,
+    Advertiser, BackoffKind, Error, Instant, KeyMode, OnDrop, Result, Timestamp, TransportError,
+    Why, boxed,
 };
 use crate::call::Call;
 use crate::driver::perform::Reroute;
 use crate::driver::{Event, Io, TsoGroup, TsoRequest};
 use crate::wire::{Command, Response};
+
+/// A timestamp that PD has granted.
+#[derive(Clone, Copy)]
+pub(crate) struct Grant {
+    pub(crate) ts: Timestamp,
+    /// The start of the request that got it.
+    pub(crate) requested_at: Instant,
+}
 
 impl PdClient {
     /// Looks up the allocator in the background, which saves the first call a round trip. The
@@ -39,10 +48,10 @@ impl PdClient {
     }
 
     /// A new timestamp.
-    pub(crate) async fn timestamp(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Timestamp> {
+    pub(crate) async fn timestamp(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Grant> {
         loop {
             let error = match self.timestamp_once(call).await {
-                Ok(ts) => return Ok(ts),
+                Ok(grant) => return Ok(grant),
                 // A server that does not allocate timestamps any more does not know the method.
                 Err(error) if is_final(&error) && !is_unimplemented(&error) => return Err(error),
                 Err(error) => error,
@@ -105,7 +114,7 @@ impl PdClient {
         let mut call = call.step(budget::TSO_MS);
         while !self.allocator_cache.has_default_group_reached(wanted) {
             let cause = match self.timestamp_from(&mut call, Allocator::PdLeader).await {
-                Ok(ts) => {
+                Ok(Grant { ts, .. }) => {
                     self.allocator_cache.on_default_group_reached(ts);
                     if ts >= wanted {
                         break;
@@ -128,7 +137,7 @@ impl PdClient {
         Ok(())
     }
 
-    async fn timestamp_once(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Timestamp> {
+    async fn timestamp_once(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Grant> {
         let allocator = self.allocator(call).await?;
         self.timestamp_from(call, allocator).await
     }
@@ -139,7 +148,7 @@ impl PdClient {
         self: &Arc<Self>,
         call: &mut Call<'_>,
         allocator: Allocator,
-    ) -> Result<Timestamp> {
+    ) -> Result<Grant> {
         let (url, group) = match allocator {
             Allocator::PdLeader => (self.leader(call).await?, None),
             Allocator::Member(url) => (url, None),
@@ -186,7 +195,10 @@ impl PdClient {
             // The lookup continues in its task, so the caller does not wait for it.
             drop(self.look_up_allocator(call.io()));
         }
-        Ok(granted)
+        Ok(Grant {
+            ts: granted,
+            requested_at: now,
+        })
     }
 
     async fn allocator(self: &Arc<Self>, call: &Call<'_>) -> Result<Allocator> {

@@ -3,6 +3,7 @@
 mod busy_keys;
 mod deadlines;
 mod limits;
+mod timestamps;
 mod transactions;
 
 use std::pin::{Pin, pin};
