@@ -13,7 +13,10 @@ use super::observe::Observers;
 use super::shared_deadline::SharedDeadline;
 use super::source::RequestSource;
 use crate::backoff::Recoveries;
-use crate::base::{Counted, Instant, LastCause, Priority, ProtocolConfig, Random, earliest};
+use crate::base::{
+    Counted, DeadlineExceeded, Error, Instant, LastCause, Priority, ProtocolConfig, Random, Why,
+    earliest,
+};
 use crate::driver::Io;
 use crate::replica::ReadOptions;
 use crate::telemetry::stats::StatsReport;
@@ -139,6 +142,16 @@ impl CallOptions {
     /// attempt](SharedDeadline::has_expired).
     pub(crate) fn has_transact_expired(&self) -> bool {
         self.transact.as_ref().is_some_and(|it| it.has_expired())
+    }
+
+    /// Completes the error of a call. If the deadline of `transact` has ended the transaction, the
+    /// error names that timeout, until `transact` has returned.
+    #[cold]
+    pub(crate) fn explain_end(&self, error: Error) -> Error {
+        if error != Error::TransactionEnded || !self.has_transact_expired() {
+            return error;
+        }
+        Error::DeadlineExceeded(Box::new(DeadlineExceeded::new(Why::Application, 0, None)))
     }
 
     /// The deadline of a wait for other work that a call begins now.

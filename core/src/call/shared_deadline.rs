@@ -62,8 +62,9 @@ impl SharedDeadline {
     }
 
     /// Whether a task may have ended the call's transaction, because the deadline has passed.
+    /// `false` once the deadline is lifted.
     pub(crate) fn has_expired(&self) -> bool {
-        self.has_expired.load(Ordering::Acquire)
+        self.has_expired.load(Ordering::Acquire) && self.get().is_some()
     }
 
     fn expire(&self) {

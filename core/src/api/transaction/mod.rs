@@ -365,7 +365,7 @@ impl Transaction {
 
     fn check_open(&self) -> Result<()> {
         if self.has_ended() {
-            return Err(Error::TransactionEnded);
+            return Err(self.options().explain_end(Error::TransactionEnded));
         }
         Ok(())
     }

@@ -336,6 +336,9 @@ impl Reservation {
                 Err(Error::Locked(lock)) => lock,
                 ended => return ended,
             };
+            if self.has_expired(io.now()) {
+                return Err(expired());
+            }
 
             // A younger optimistic commit may be waiting for the holder. If that commit is from
             // another client library, it does not give up, and TiKV does not detect the deadlock.

@@ -23,7 +23,7 @@ use self::call_turns::CallTurns;
 use self::conflicts::Conflicts;
 use crate::api::transaction::{Reservation, Transaction, TransactionOptions};
 use crate::api::transaction_client::TransactionClient;
-use crate::base::{Committed, DeadlineExceeded, Error, Instant, KeyRange, Result, Timestamp, Why};
+use crate::base::{Committed, Error, Instant, KeyRange, Result, Timestamp, Why};
 use crate::call::CallOptions;
 use crate::driver::Io;
 use crate::task::{PollCheck, until};
@@ -124,11 +124,8 @@ impl<'a> TxnAttempts<'a> {
     /// Completes the error that ends the call. A timeout without a cause gets the first of these
     /// that exists: the cause of the last call that has failed in the same queue, the error of an
     /// unreachable store that has one of the call's keys, or the call's last conflict.
-    pub(super) fn explain(&self, mut error: Error) -> Error {
-        if error == Error::TransactionEnded && self.has_expired() {
-            let exceeded = DeadlineExceeded::new(Why::Application, 0, None);
-            error = Error::DeadlineExceeded(Box::new(exceeded));
-        }
+    pub(super) fn explain(&self, error: Error) -> Error {
+        let mut error = self.client.handle.call_options.explain_end(error);
         match &mut error {
             Error::DeadlineExceeded(exceeded) => {
                 let shared = self.turns.share_cause(exceeded.last.take());

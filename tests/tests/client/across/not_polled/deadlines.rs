@@ -1,5 +1,8 @@
 //! `transact` releases its locks at its timeout.
 
+use std::future::pending;
+use std::sync::OnceLock;
+
 use super::*;
 
 #[test]
@@ -18,7 +21,9 @@ fn the_locks_of_transact_end_at_its_timeout_and_nothing_is_committed_later() {
                     txn.flush().await?;
                     sim.sleep(2 * SECOND).await;
                     if makes_call {
-                        txn.put("l", "1").await?;
+                        let error = txn.put("l", "1").await.unwrap_err();
+                        assert!(matches!(error, Error::DeadlineExceeded(_)), "{error}");
+                        return Err(error);
                     }
                     Ok::<_, Error>(())
                 };
@@ -73,6 +78,39 @@ fn a_timeout_names_its_cause_even_if_it_is_polled_after_the_rollback() {
         assert!(lock_on(&sim, "k").is_none());
         let error = call.await.unwrap_err();
         assert!(error.to_string().contains("busy"), "{error}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_clone_gets_the_timeout_until_transact_has_returned() {
+    calm(&[]).run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?.with_timeout(2 * SECOND);
+        let clone = OnceLock::new();
+        let body = async |txn: Transaction| {
+            clone.get_or_init(|| txn.clone());
+            txn.put("k", "1").await?;
+            pending::<Result<()>>().await
+        };
+        let call = client.transact_with(TransactionOptions::pessimistic(), body);
+        let call = run_for(&sim, SECOND, call).await;
+        sim.sleep(2 * SECOND).await;
+
+        let txn = clone.get().expect("the closure has run");
+        let errors = async || {
+            [
+                txn.lock_keys(["l"]).await.unwrap_err(),
+                txn.scan_for_update("a".."z").into_vec().await.unwrap_err(),
+                txn.fair_locking().unwrap_err(),
+            ]
+        };
+        for error in errors().await {
+            assert!(matches!(error, Error::DeadlineExceeded(_)), "{error}");
+        }
+        assert!(matches!(call.await, Err(Error::DeadlineExceeded(_))));
+        for error in errors().await {
+            assert_eq!(error, Error::TransactionEnded);
+        }
         Ok(())
     });
 }
