@@ -519,6 +519,11 @@ impl Locking<'_> {
             Blocker::NewerVersion(conflict) => {
                 let commit_ts = conflict.conflict_commit_ts;
                 self.lock_call.locks.table().raise(commit_ts);
+                // A response names only one newer version. Without a new timestamp, each of the
+                // other keys could cost a request, and count as a conflict.
+                if attempts.write_conflicts == 1 && self.lock_call.wanted.keys.len() > 1 {
+                    boxed(self.lock_call.locks.raise_to_now(call)).await?;
+                }
                 self.lock_call.reach_for_update_ts(call).await?;
                 self.on_write_conflict(call, attempts, conflict, backoff)?
             }

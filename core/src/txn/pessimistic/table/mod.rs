@@ -259,6 +259,7 @@ impl LockTable {
             self.unset_primary();
         }
         buffer.on_locked(locked.clone().map(|(key, _)| key));
+        self.kept.restore(buffer, &wanted.already_locked);
 
         if let Some(statement) = &mut self.statement {
             if options.only_if_exists {
@@ -279,7 +280,6 @@ impl LockTable {
         for (key, value) in locked.clone() {
             self.kept.add(buffer, key, value.exists, options.shared);
         }
-        self.kept.restore(buffer, &wanted.already_locked);
         self.keep(locked.map(|(key, _)| key).chain(&wanted.already_locked));
     }
 

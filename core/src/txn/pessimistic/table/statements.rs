@@ -123,7 +123,7 @@ impl LockTable {
     /// Returns `None` if the call needs a request.
     pub(crate) fn take_over(
         &mut self,
-        buffer: &MemBuffer,
+        buffer: &mut MemBuffer,
         plan: &Plan,
         options: &LockOptions,
         now: Instant,
@@ -144,6 +144,7 @@ impl LockTable {
         let is_expired = |sent_at: Instant| now - sent_at >= lock_ttl;
         let locked = statement.take_over(key, primary, options, is_expired)?;
         self.primary.get_or_insert_with(|| key.clone());
+        self.kept.restore(buffer, plan.already_locked.keys());
         if options.is_permanent {
             self.keep(plan.already_locked.keys().chain([key]));
         }

@@ -10,6 +10,7 @@ mod late_requests;
 mod late_rollbacks;
 pub(crate) mod lock_keys;
 mod lost_locks;
+mod newer_versions;
 mod provisional_primaries;
 mod removals;
 mod scans_for_update;
