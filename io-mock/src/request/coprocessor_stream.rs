@@ -5,7 +5,8 @@
 
 use std::sync::Arc;
 
-use futures_util::{TryStreamExt, stream};
+use futures_util::future::{Either, ready};
+use futures_util::{FutureExt, TryFutureExt, stream};
 use prost::Message;
 use tikv_core::driver::{Driver, Io, Reply, ResponseStream, Rpc, TransportError};
 use tikv_core::wire::Response;
@@ -43,15 +44,20 @@ fn unpack(response: Response, address: &Arc<str>) -> Vec<Result<Response, Transp
     }
 }
 
-/// Accepts a request for a stream. It is sent by `driver` when the stream is first polled.
+/// Accepts a request for a stream, and sends it with `driver`.
 pub(crate) fn open(driver: Arc<dyn Driver>, rpc: Rpc<'_>) -> Reply {
     let (to, via, context) = (rpc.to.clone(), rpc.via.cloned(), rpc.context.cloned());
     let (command, priority, deadline) = (rpc.command.clone(), rpc.priority, rpc.deadline);
-    let parts = stream::once(async move {
+    let mut parts = Box::pin(async move {
         let mut rpc = Rpc::new(&to, &command, deadline);
         (rpc.via, rpc.context, rpc.priority) = (via.as_ref(), context.as_ref(), priority);
         let response = Io::new(&driver, "served stream").send(rpc).await?;
         Ok(stream::iter(unpack(response, to.address())))
     });
-    Reply::Stream(Ok(ResponseStream::new(parts.try_flatten())))
+    // As with a real driver, the request leaves now, even if the stream is polled much later.
+    let parts = match parts.as_mut().now_or_never() {
+        Some(parts) => Either::Left(ready(parts)),
+        None => Either::Right(parts),
+    };
+    Reply::Stream(Ok(ResponseStream::new(parts.try_flatten_stream())))
 }

@@ -74,6 +74,7 @@ pub(super) struct Caller {
     failures: Option<Arc<AtomicU64>>,
     given: Given,
     has_retries: bool,
+    retry_timeout: Option<Duration>,
 }
 
 impl Caller {
@@ -92,6 +93,7 @@ impl Caller {
             failures: None,
             given: Given::Nothing,
             has_retries: true,
+            retry_timeout: None,
         }
     }
 
@@ -107,6 +109,14 @@ impl Caller {
     pub(super) fn with_retries(self, has_retries: bool) -> Self {
         Caller {
             has_retries,
+            ..self
+        }
+    }
+
+    /// Returns the caller of a client with this value of `with_retry_timeout`.
+    pub(super) fn with_retry_timeout(self, limit: Duration) -> Self {
+        Caller {
+            retry_timeout: Some(limit),
             ..self
         }
     }
@@ -204,6 +214,7 @@ impl Caller {
                     called: call,
                     began,
                     timeout: self.timeout(),
+                    retry_timeout: self.retry_timeout,
                     has_retries: self.has_retries,
                 };
                 let Some(rule) = failed.violated_rule(error) else {

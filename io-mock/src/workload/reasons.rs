@@ -17,6 +17,7 @@ pub(super) struct FailedCall<'a> {
     pub(super) began: Instant,
     /// The timeout of its client, if the workload has named it.
     pub(super) timeout: Option<Duration>,
+    pub(super) retry_timeout: Option<Duration>,
     pub(super) has_retries: bool,
 }
 
@@ -99,5 +100,7 @@ impl FailedCall<'_> {
         let took = self.sim.now().since(self.began);
         matches!(self.called.receiver, "TransactionClient" | "RawClient")
             && self.timeout.is_some_and(|timeout| took < timeout)
+            // "At the limit, a call fails [...] with `DeadlineExceeded` if it was waiting."
+            && self.retry_timeout.is_none_or(|limit| took < limit)
     }
 }

@@ -30,6 +30,9 @@ struct Sent {
     /// The bytes of the keys of batch reads in flight, and their maximum so far.
     read_bytes: usize,
     read_bytes_max: usize,
+    /// A failed read drops its other requests without a response, so they still count in
+    /// `read_bytes`.
+    has_failed_read: bool,
     prewritten: BTreeSet<Option<Timestamp>>,
     has_replica_read: bool,
 }
@@ -51,7 +54,9 @@ impl Interceptor for Traffic {
     fn before_request(&self, request: &mut InterceptedRequest<'_>) -> Result<()> {
         let mut sent = self.sent();
         sent.read_bytes += read_bytes(request);
-        sent.read_bytes_max = sent.read_bytes_max.max(sent.read_bytes);
+        if !sent.has_failed_read {
+            sent.read_bytes_max = sent.read_bytes_max.max(sent.read_bytes);
+        }
         sent.has_replica_read |= request.context().replica_read;
         if request.info.command == "Prewrite" {
             sent.prewritten.insert(request.info.start_ts);
@@ -153,6 +158,7 @@ pub(super) async fn exceed_queues(admin: &mut Admin) -> Result<()> {
         let (snapshot, began) = (client.snapshot_at(now), admin.sim.now());
         let found = call!(caller, snapshot.batch_get(keys)).await;
         if let Err(Error::TooManyRequests { .. }) = found {
+            traffic.sent().has_failed_read = true;
             let waited = admin.sim.now() - began;
             admin.require(waited >= wait, || {
                 format!("a read at the cap gave {found:?} after {waited:?}")
@@ -183,7 +189,6 @@ pub(super) async fn exceed_queues(admin: &mut Admin) -> Result<()> {
     let writes: Vec<_> = (0..commits).map(&write).collect();
     let (reads, writes) = join(join_all(reads), join_all(writes)).await;
     reads.into_iter().chain(writes).collect::<Result<()>>()?;
-    // Not after an error, which drops the other requests of its call without a response.
     let (most, one): (_, usize) = (
         traffic.sent().read_bytes_max,
         keys.iter().map(|key| key.len()).sum(),

@@ -178,6 +178,7 @@ pub(super) async fn read_raw(admin: &mut Admin) -> Result<()> {
     let raw = set!(admin.sim, raw.with_disk_full(DISK_FULL));
     let raw = set!(admin.sim, raw.with_txn_source(TXN_SOURCE));
     let raw = with_common!(raw, common);
+    let caller = caller.with_retry_timeout(common.retry_timeout);
     let found = call!(caller, raw.get(&key)).await?;
     admin.expect("a raw `get` with options", found, Some("1".into()));
     common.expect_sent(admin);
@@ -295,6 +296,7 @@ pub(super) async fn commit(admin: &mut Admin) -> Result<()> {
         txn
     } else {
         client = with_common!(client, common);
+        let caller = caller.clone().with_retry_timeout(common.retry_timeout);
         if kind == 1 {
             client = set!(sim, client.with_disk_full(DISK_FULL));
             client = set!(sim, client.with_txn_source(TXN_SOURCE));
