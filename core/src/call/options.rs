@@ -130,6 +130,11 @@ impl CallOptions {
         }
     }
 
+    /// Whether the calls have interceptors, statistics or metrics.
+    pub(crate) fn is_observed(&self) -> bool {
+        self.observers.is_some()
+    }
+
     /// The deadline of a call that begins at `now`.
     pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
         let timeout_end = self.timeout.map(|timeout| now + timeout);
