@@ -38,6 +38,8 @@ use crate::txn::pessimistic::{LockOptions, TxnLocks};
 
 /// The time by which a commit may seem to be ahead of PD, whose clock advances in steps of 50 ms.
 const PD_TICKS: Duration = Duration::from_millis(100);
+/// A request with a shorter timeout does not wait in TiKV, and would be repeated at once.
+const LOCK_WAIT_MIN: Duration = Duration::from_millis(1);
 
 /// The locks of one attempt. Dropping it removes them, unless a commit has taken them over.
 pub(crate) struct Reservation {
@@ -329,16 +331,14 @@ impl Reservation {
                 // The request waits only as long as the call has waited so far, so that a cycle of
                 // waits is found early. It ends with the locks, whose removal would wait for it.
                 let waited = io.now().since(began).max(FIRST_LOCK_CHECK);
-                options.timeout = options.timeout.min(waited).min(expiry.at.since(io.now()));
+                let until_expiry = expiry.at.since(io.now()).max(LOCK_WAIT_MIN);
+                options.timeout = options.timeout.min(waited).min(until_expiry);
             }
             let is_last = io.now() + options.timeout >= end;
             let lock = match self.locks()?.lock(io, &call_options, keys, options).await {
                 Err(Error::Locked(lock)) => lock,
                 ended => return ended,
             };
-            if self.has_expired(io.now()) {
-                return Err(expired());
-            }
 
             // A younger optimistic commit may be waiting for the holder. If that commit is from
             // another client library, it does not give up, and TiKV does not detect the deadlock.

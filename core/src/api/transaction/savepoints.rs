@@ -49,6 +49,7 @@ impl Transaction {
                 "the savepoint belongs to another transaction",
             ));
         }
-        self.buffer().revert_to(savepoint.checkpoint)
+        let reverted = self.buffer().revert_to(savepoint.checkpoint);
+        reverted.map_err(|error| self.options().explain_end(error))
     }
 }

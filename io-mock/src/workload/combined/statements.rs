@@ -3,7 +3,7 @@
 
 use std::sync::atomic::Ordering;
 
-use tikv_core::{Key, Result, Savepoint};
+use tikv_core::{Error, Key, Result, Savepoint};
 
 use super::caller::{Interrupted, StepResult, Txn};
 use super::model::{Mark, Read, Seen, Version};
@@ -57,10 +57,20 @@ impl Txn {
         }
     }
 
-    /// Reports the error of a call that sends nothing and must not fail.
-    fn expect<T>(&self, name: &str, result: Result<T>) -> StepResult<T> {
+    /// Reports the error of a call that sends nothing, unless the timeout of `transact` has ended
+    /// the transaction while its closure was not polled.
+    pub(super) fn expect<T>(&self, name: &str, result: Result<T>) -> StepResult<T> {
         result.map_err(|error| {
-            self.report("unexpected error", format!("`{name}`: {error}"));
+            let is_end = match error {
+                Error::DeadlineExceeded(_) => true,
+                // The buffer does not know why its transaction has ended.
+                Error::TransactionEnded => name == "buffer",
+                _ => false,
+            };
+            let now = self.caller.run.sim.now();
+            if !(is_end && self.limits.until.is_some_and(|until| until < now)) {
+                self.report("unexpected error", format!("`{name}`: {error}"));
+            }
             Interrupted::Failed(error)
         })
     }

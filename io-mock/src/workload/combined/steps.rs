@@ -377,7 +377,7 @@ impl Txn {
             }
             // It has flushed since.
             Err(_) if self.inner.mode() == Mode::Pipelined => {}
-            Err(error) => self.report("unexpected error", format!("`rollback_to`: {error}")),
+            failed => _ = self.expect("rollback_to", failed),
         }
     }
 }

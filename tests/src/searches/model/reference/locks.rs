@@ -236,6 +236,8 @@ impl Model<'_> {
                 Lock {
                     owner,
                     is_reset: false,
+                    // A dropped call puts an erased lock back into the buffer only when it ends.
+                    is_pending: held.is_pending || (held.is_reset && cx.is_dropped),
                     ..held
                 },
             );
