@@ -6,7 +6,7 @@ use std::fmt;
 use futures_util::StreamExt;
 
 use super::Call;
-use crate::base::{Counted, Error, Mutex, TransportError, Why, boxed};
+use crate::base::{Counted, Error, Instant, Mutex, TransportError, Why, boxed};
 use crate::driver::{ResponseStream, Rpc};
 use crate::task::{counted_until_woken, until};
 use crate::wire::Response;
@@ -56,6 +56,7 @@ impl Call<'_> {
             None => receiving.await,
         };
         self.ended_at = self.now();
+        self.arrived_at = Instant::FAR_FUTURE;
         let Some(StartedStream { first, rest }) = received? else {
             return Ok(Response::CoprocessorStream(Default::default()));
         };

@@ -80,6 +80,9 @@ pub(crate) struct Call<'a> {
     decoding: Decoding,
     /// The end of the last request that had a single response, or the start of the call.
     ended_at: Instant,
+    /// The arrival of the response to the last request to a store; [`Instant::FAR_FUTURE`] if it is
+    /// unknown. The request ends later if the call is polled late.
+    arrived_at: Instant,
     /// The store that got the last request; `None` for PD, or before the first request. Requests
     /// for timestamps do not change it.
     last_store: Option<u64>,
@@ -116,6 +119,7 @@ impl<'a> Call<'a> {
                 pages: false,
             },
             ended_at: io.began(),
+            arrived_at: Instant::FAR_FUTURE,
             last_store: None,
             row_limit: RowLimit::NONE,
             rows_requested: 0,
@@ -344,6 +348,10 @@ impl<'a> Call<'a> {
         reply: Option<Reply>,
     ) -> Result<Response, TransportError> {
         self.ended_at = self.now();
+        self.arrived_at = match &reply {
+            Some(Reply::Response(Ok(received))) => received.arrived_at,
+            _ => Instant::FAR_FUTURE,
+        };
         if self.io.is_slow(self.ended_at) {
             self.report_slow(Some(rpc), reply.as_ref());
         }
@@ -354,6 +362,11 @@ impl<'a> Call<'a> {
             self.io.expect_wait(!locked.errors.is_empty());
         }
         response
+    }
+
+    /// The time that a store has taken for the last request, which was sent at `sent_at`.
+    pub(crate) fn latency_since(&self, sent_at: Instant) -> Duration {
+        self.arrived_at.min(self.ended_at).since(sent_at)
     }
 
     /// Keeps the execution details in the responses, which the application gets unchanged.

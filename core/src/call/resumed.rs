@@ -32,6 +32,7 @@ impl<'a> Call<'a> {
     /// Makes a resumed request the last one of this call, because its response is used.
     pub(crate) fn end_with(&mut self, request: &ResumedRequest<'_>) {
         self.ended_at = self.now();
+        self.arrived_at = request.call.arrived_at;
         self.last_store = request.call.last_store;
         self.rows_requested = request.call.rows_requested;
     }

@@ -358,12 +358,36 @@ pub struct Received {
     pub payload: Payload,
     /// The time that the request waited in this process before it was sent.
     pub queued: Duration,
+    /// [`Instant::FAR_FUTURE`] if the driver has not said when the response arrived.
+    pub(crate) arrived_at: Instant,
 }
 
 impl Received {
     /// Pairs a response with the time that its request spent in the queue.
     pub fn new(payload: Payload, queued: Duration) -> Self {
-        Received { payload, queued }
+        Received {
+            payload,
+            queued,
+            arrived_at: Instant::FAR_FUTURE,
+        }
+    }
+
+    /// Adds the time at which the response has arrived, by the driver's clock.
+    ///
+    /// Without it, the latency of a store includes the time until the call is polled again. Replica
+    /// reads may then avoid a healthy store, because the application polls them late.
+    ///
+    /// ```
+    /// # use tikv_core::driver::{Driver, Received, Reply, Responder};
+    /// # use tikv_core::wire::Response;
+    /// fn on_response(driver: &dyn Driver, reply: Responder, response: Response) {
+    ///     let received = Received::from(response).with_arrival(driver.now());
+    ///     reply.complete(Reply::Response(Ok(received)));
+    /// }
+    /// ```
+    #[must_use]
+    pub fn with_arrival(self, arrived_at: Instant) -> Self {
+        Received { arrived_at, ..self }
     }
 }
 

@@ -21,7 +21,7 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use tikv_core::driver::{
-    Driver, Instant, Reply, Responder, Rpc, SlowCallWatch, TransportError, TsoRequest,
+    Driver, Instant, Received, Reply, Responder, Rpc, SlowCallWatch, TransportError, TsoRequest,
 };
 use tikv_core::wire::Response;
 use tikv_proto::cdcpb::ChangeDataEvent;
@@ -242,7 +242,8 @@ impl Shared {
             Err(error) => Err(error),
         };
         if let Some(reply) = reply {
-            reply.complete(Reply::response(response));
+            let received = response.map(|it| Received::from(it).with_arrival(self.now()));
+            reply.complete(Reply::Response(received));
         }
         None
     }

@@ -498,8 +498,8 @@ impl<'a> Attempts<'a> {
     #[inline]
     fn end_attempt(&mut self, call: &Call<'_>) {
         self.state = LastAttempt::Failed;
-        let time = call.ended_at().since(self.sent_at);
-        self.selector.record_latency(time);
+        self.selector
+            .record_latency(call.latency_since(self.sent_at));
     }
 
     /// Records that an attempt is sent now, unless its commit has been forbidden. No step may fail
@@ -547,7 +547,7 @@ impl<'a> Attempts<'a> {
             health.on(Signal::Served(self.access, self.sent_at), call.ended_at());
         }
         if !self.selector.is_for_leader() {
-            health.on_read_served(call.ended_at().since(self.sent_at));
+            health.on_read_served(call.latency_since(self.sent_at));
         }
         if call.io().progress().is_some() {
             health.on_unattended_response(call.ended_at());

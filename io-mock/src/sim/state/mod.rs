@@ -510,6 +510,12 @@ impl SimState {
         }
         self.repeats.on_reply(self.now, waiter);
         if let Some(responder) = self.operations.end(waiter) {
+            let reply = match reply {
+                Reply::Response(Ok(received)) => {
+                    Reply::Response(Ok(received.with_arrival(self.now)))
+                }
+                reply => reply,
+            };
             self.replies.push((responder, reply));
         }
     }

@@ -205,7 +205,7 @@ impl Pool {
                     self.note(now, PoolEvent::NoConnection);
                 }
                 self.note_ended(now, &entry.completion, None, Outcome::Failed(&error));
-                entry.completion.complete(Err(error));
+                entry.completion.complete(Err(error), now);
                 None
             }
         }
@@ -376,7 +376,7 @@ impl Pool {
         self.note_done(self.metrics_now(), &ended);
         #[cfg(feature = "metrics")]
         self.record_connections(&Default::default());
-        complete_all(&mut ended);
+        complete_all(&mut ended, self.clock.now());
     }
 
     /// Watches deadlines until the pool has been idle for `idle_timeout`. Then it closes the
@@ -431,7 +431,7 @@ impl Pool {
         for (cancelled, sent_at) in expired {
             let error = self.dialer.timeout_error(&self.address, cancelled.sent);
             self.note_ended(now, &cancelled.completion, sent_at, Outcome::Failed(&error));
-            cancelled.completion.complete(Err(error));
+            cancelled.completion.complete(Err(error), now);
         }
     }
 
@@ -470,7 +470,7 @@ impl Pool {
 
         self.run_follow_ups(follow_ups);
         self.note_done(now, ended);
-        complete_all(ended);
+        complete_all(ended, now);
         result
     }
 
@@ -561,17 +561,17 @@ impl PoolState {
 }
 
 impl ResponseWaiter {
-    fn complete(self, result: Result<Answer, TransportError>) {
+    fn complete(self, result: Result<Answer, TransportError>, now: Instant) {
         let queued_at = self.queued_at;
         self.reply.complete(Reply::Response(result.map(|response| {
             let queued = response.sent_at - queued_at;
-            Received::new(Payload::Encoded(response), queued)
+            Received::new(Payload::Encoded(response), queued).with_arrival(now)
         })));
     }
 }
 
-fn complete_all(ended: &mut Ended) {
+fn complete_all(ended: &mut Ended, now: Instant) {
     for done in ended.drain(..) {
-        done.completion.complete(done.result);
+        done.completion.complete(done.result, now);
     }
 }
