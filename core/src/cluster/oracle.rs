@@ -21,8 +21,9 @@ const FAR_RETRIES_MAX: u32 = 10;
 const FAR_BACKOFF_MAX: Duration = Duration::from_millis(100);
 /// The least age at which the low-resolution timestamp is refreshed before it expires.
 const EARLY_REFRESH_MIN: Duration = Duration::from_secs(1);
-/// The longest request whose end counts as the time at which PD has granted its timestamp.
-const PROMPT_GRANT_MAX: Duration = Duration::from_secs(1);
+/// The longest request whose end counts as the time at which PD has granted its timestamp. It is
+/// above the default `pd.timeout`, or the timestamps of a slow PD would be too old to be cached.
+const PROMPT_GRANT_MAX: Duration = Duration::from_secs(5);
 
 /// PD's timestamps (client-go: `oracle.Oracle`).
 pub(crate) struct TimestampSource {
@@ -291,13 +292,13 @@ mod tests {
         };
         // Each request begins at 2 s.
         for (previous, physical_ms, ended_at, expected) in [
-            (previous, 52_100, 3_000, 3_000),
-            (previous, 52_100, 3_001, 2_100),
+            (previous, 52_100, 7_000, 7_000),
+            (previous, 52_100, 7_001, 2_100),
             (previous, 59_000, 9_500, 9_000),
             // PD's clock has stood still, or has jumped.
             (previous, 51_000, 9_500, 2_000),
             (previous, 99_000, 9_500, 9_500),
-            (NewestGrant::default(), 52_100, 3_000, 3_000),
+            (NewestGrant::default(), 52_100, 7_000, 7_000),
             (NewestGrant::default(), 52_100, 9_500, 2_000),
         ] {
             let grant = Grant {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::{AbortHandle, Abortable};
 
 use crate::api::runtime::Runtime;
-use crate::base::{Error, Mutex, Result, Timestamp, Why};
+use crate::base::{Error, Instant, Mutex, Result, Timestamp, Why};
 use crate::driver::Io;
 use crate::pd::GcState;
 use crate::task::{QueuePermit, attached, sleep};
@@ -85,12 +85,9 @@ impl Barrier {
         at: Timestamp,
         ttl: Duration,
     ) -> Result<Self> {
-        let permit = loop {
+        let (permit, renewal_at) = loop {
             let pending = PendingBarrier::set(gc.clone(), name.to_owned(), at, ttl);
-            let offer = attached(io, async move |io| {
-                pending.await.map(|it| it.offer(&io, ttl))
-            })
-            .await?;
+            let offer = attached(io, async move |io| pending.await.map(|it| it.offer(&io))).await?;
             // The offer has expired if this future was not polled for a while.
             let pending = offer.lock().take();
             if let Some(pending) = pending {
@@ -115,7 +112,7 @@ impl Barrier {
         }
 
         let (leave_signal, leave_registration) = AbortHandle::new_pair();
-        let renewal_loop = renew(gc.clone(), name.to_owned(), at, ttl);
+        let renewal_loop = renew(gc.clone(), name.to_owned(), at, ttl, renewal_at);
         let until_left = Abortable::new(renewal_loop, leave_registration);
         runtime.spawn(Abortable::new(until_left, registration));
         Ok(Barrier {
@@ -175,6 +172,8 @@ impl Drop for Barrier {
 struct PendingBarrier {
     restore: RestoreOnDrop,
     permit: QueuePermit,
+    /// The time of its first renewal, which does not depend on when the caller is polled.
+    renewal_at: Instant,
 }
 
 impl PendingBarrier {
@@ -184,15 +183,19 @@ impl PendingBarrier {
             name: Some(name.clone()),
         };
         let permit = gc.set_barrier(&name, at, ttl).await?;
-        Ok(PendingBarrier { restore, permit })
+        Ok(PendingBarrier {
+            restore,
+            permit,
+            renewal_at: gc.handle.driver.now() + renewal_interval(ttl),
+        })
     }
 
     /// Returns a slot from which the caller can take the barrier. The offer expires once another
     /// request for the name waits, or the barrier is due for a renewal.
-    fn offer(self, io: &Io<'_>, ttl: Duration) -> Arc<Mutex<Option<Self>>> {
+    fn offer(self, io: &Io<'_>) -> Arc<Mutex<Option<Self>>> {
+        let renewal_at = self.renewal_at;
         let offer = Arc::new(Mutex::new(Some(self)));
         let of_task = Arc::downgrade(&offer);
-        let renewal_at = io.now() + renewal_interval(ttl);
         io.spawn("set_gc_barrier", move |io| async move {
             // A closed driver ends the sleep early. It renews no barrier, so the offer can stay.
             while sleep(&io, OFFER_CHECK_INTERVAL, Why::Application)
@@ -210,10 +213,11 @@ impl PendingBarrier {
         offer
     }
 
-    /// Keeps the barrier. No other request for its name is sent before the permit is dropped.
-    fn keep(mut self) -> QueuePermit {
+    /// Keeps the barrier, and returns the time of its first renewal. No other request for its name
+    /// is sent before the permit is dropped.
+    fn keep(mut self) -> (QueuePermit, Instant) {
         self.restore.name = None;
-        self.permit
+        (self.permit, self.renewal_at)
     }
 }
 
@@ -237,12 +241,12 @@ impl Drop for RestoreOnDrop {
 }
 
 /// Renews a barrier until this is aborted, the barrier lost, or the client closed.
-async fn renew(mut gc: Collector, name: String, at: Timestamp, ttl: Duration) {
+async fn renew(mut gc: Collector, name: String, at: Timestamp, ttl: Duration, first_at: Instant) {
     let interval = renewal_interval(ttl);
     // A lost request must leave time for another one.
     let config = &mut gc.handle.options_mut().config;
     Arc::make_mut(config).pd.timeout = config.pd.timeout.min(interval);
-    let mut delay = interval;
+    let mut delay = first_at.since(gc.handle.driver.now());
     loop {
         gc.handle.sleep(delay).await;
         delay = match gc.renew_barrier(&name, at, ttl).await {

@@ -37,9 +37,8 @@ macro_rules! txn_call {
                 is_retryable: true,
             };
             let result = async { $body }.await;
-            let result = result.map_err(|error| $call.options.explain_end(error));
             txn.errors().note(&result, $call.is_retryable);
-            result
+            result.map_err(|error| $call.options.explain_end(error))
         })
     };
 }

@@ -33,8 +33,8 @@ use crate::task::{AbortOnDrop, POLL_WAIT, PollCheck, sleep, until};
 use crate::txn::contention::tuning::{
     FIRST_LOCK_CHECK, LOCK_TTL, LOCKED_VALUES_MAX, RENEWAL_INTERVAL,
 };
-use crate::txn::contention::{AwaitedHolders, LockPlan, is_stall};
-use crate::txn::pessimistic::{LockOptions, TxnLocks};
+use crate::txn::contention::{AwaitedHolders, LockPlan, stuck_lock_age};
+use crate::txn::pessimistic::{LockOptions, StuckLocks, TxnLocks};
 
 /// The time by which a commit may seem to be ahead of PD, whose clock advances in steps of 50 ms.
 const PD_TICKS: Duration = Duration::from_millis(100);
@@ -63,8 +63,10 @@ pub(crate) struct LockLimits {
     pub(crate) polls: Arc<PollCheck>,
     /// For a call with a timeout, the time from which another transaction's lock is a conflict.
     pub(crate) end_of_wait: Option<Instant>,
-    /// The lock of any other transaction is an error once it has blocked the key for the hold.
+    /// The lock of any other transaction is an error once it [seems stuck](stuck_lock_age).
     pub(crate) holders: AwaitedHolders,
+    /// The time for which the call has waited for these keys before such an error.
+    pub(crate) earlier_wait: Duration,
 }
 
 /// The removal of a reservation's locks at the end of their hold.
@@ -317,16 +319,18 @@ impl Reservation {
         } else {
             Some(began)
         };
-        let fails_at = self.wait_limit(io).map(|limit| began + limit);
+        let earlier_wait = self.limits.earlier_wait;
+        let time_left = |limit: Duration| limit.saturating_sub(earlier_wait);
+        let fails_at = self.wait_limit(io).map(|limit| began + time_left(limit));
         let end = earliest(conflicts_at, fails_at).unwrap_or(Instant::FAR_FUTURE);
 
         let has_locks = self.expiry.is_some();
-        let hold = self.limits.hold;
+        if let AwaitedHolders::Only(except) = self.limits.holders {
+            let after = stuck_lock_age(self.limits.hold);
+            options.stuck_locks = Some(StuckLocks { after, except });
+        }
         loop {
             options.timeout = end.since(io.now());
-            if self.limits.holders != AwaitedHolders::All {
-                options.timeout = options.timeout.min(hold);
-            }
             if let Some(expiry) = &self.expiry {
                 // The request waits only as long as the call has waited so far, so that a cycle of
                 // waits is found early. It ends with the locks, whose removal would wait for it.
@@ -334,18 +338,25 @@ impl Reservation {
                 let until_expiry = expiry.at.since(io.now()).max(LOCK_WAIT_MIN);
                 options.timeout = options.timeout.min(waited).min(until_expiry);
             }
-            let is_last = io.now() + options.timeout >= end;
+            let reaches_end = io.now() + options.timeout >= end;
             let lock = match self.locks()?.lock(io, &call_options, keys, options).await {
                 Err(Error::Locked(lock)) => lock,
                 ended => return ended,
             };
+            let now = io.now();
+            let waited = now.since(began);
+            // Only a lock that seems stuck ends a lock call long before its timeout.
+            let stuck_locks = options.stuck_locks;
+            let is_early = stuck_locks.is_some_and(|stuck| lock.waited >= stuck.after)
+                && end.since(now) >= LOCK_WAIT_MIN;
+            let is_last = reaches_end && !is_early;
 
             // A younger optimistic commit may be waiting for the holder. If that commit is from
             // another client library, it does not give up, and TiKV does not detect the deadlock.
             let may_be_cycle = has_locks && lock.for_update_ts.is_none() && lock.held_by > start_ts;
             let ends_in_conflict = Some(end) == conflicts_at;
             if is_last && !ends_in_conflict {
-                return Err(Error::Locked(lock).after_waiting(io.now().since(began)));
+                return Err(Error::Locked(lock).after_waiting(earlier_wait + waited));
             } else if is_last || may_be_cycle {
                 return Err(Error::WriteConflict(Box::new(WriteConflict {
                     reason: ConflictReason::Optimistic,
@@ -353,13 +364,10 @@ impl Reservation {
                 })));
             }
 
-            // In a queue that moves, each lock is newer than the previous holder's commit.
-            let oracle = &self.holder.inner.shared.cluster.oracle;
-            let lock_age = oracle.age_of(lock.for_update_ts.unwrap_or(lock.held_by), io.now());
-            let waited = io.now().since(began);
-            if is_stall(lock_age.min(waited), hold) && !self.limits.holders.contains(lock.held_by) {
+            let age_of = |ts| self.holder.inner.shared.cluster.oracle.age_of(ts, now);
+            if stuck_locks.is_some_and(|stuck| stuck.contains(&lock, waited, age_of)) {
                 self.has_left_queue.store(true, Ordering::Relaxed);
-                return Err(Error::Locked(lock).after_waiting(waited));
+                return Err(Error::Locked(lock).after_waiting(earlier_wait + waited));
             }
         }
     }

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use super::tuning::{SINGLE_LOCKS_MAX, STALL_DIVISOR};
+use super::tuning::{SINGLE_LOCKS_MAX, STALL_DIVISOR, STUCK_LOCK_AGE_MIN};
 use crate::base::{Key, KeyRange, Timestamp};
 
 /// The end of a [`key_of_range`]. Clients take turns with each other only if they agree on it.
@@ -64,16 +64,16 @@ pub(crate) enum AwaitedHolders {
     Only(Option<Timestamp>),
 }
 
-impl AwaitedHolders {
-    pub(crate) fn contains(self, holder: Timestamp) -> bool {
-        self == AwaitedHolders::All || self == AwaitedHolders::Only(Some(holder))
-    }
+/// The time without a commit after which a lock holder counts as stalled. `hold` is that of the
+/// waiting call.
+pub(super) fn stall_time(hold: Duration) -> Duration {
+    hold / STALL_DIVISOR * (STALL_DIVISOR - 1)
 }
 
-/// Whether a lock holder counts as stuck after `idle` without a commit. `hold` is that of the
-/// waiting call.
-pub(crate) fn is_stall(idle: Duration, hold: Duration) -> bool {
-    idle >= hold / STALL_DIVISOR * (STALL_DIVISOR - 1)
+/// The time behind one lock after which a call leaves TiKV's queue, unless it
+/// [awaits its holder](AwaitedHolders).
+pub(crate) fn stuck_lock_age(hold: Duration) -> Duration {
+    stall_time(hold).max(STUCK_LOCK_AGE_MIN)
 }
 
 /// The key by whose lock the serializable calls that scan and write `range` take turns.

@@ -49,7 +49,7 @@ mod turns;
 mod waiting;
 
 pub(crate) use keys::BusyClaim;
-pub(crate) use lock_plan::{AwaitedHolders, LockPlan, is_stall, key_of_range};
+pub(crate) use lock_plan::{AwaitedHolders, LockPlan, key_of_range, stuck_lock_age};
 pub(crate) use machine::{
     AttemptEvent, AttemptLoss, AttemptMachine, AttemptStart, AttemptStep, AttemptWrites,
     CommitLocks, GrantedLocks, LostAttempt, PreparedAttempt, Retry, TurnAction, TurnClaim,

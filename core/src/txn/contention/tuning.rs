@@ -116,6 +116,9 @@ pub(crate) const LOCKED_VALUES_MAX: usize = 16;
 /// The time after which an attempt that waits for a further key first looks at that key's lock. It
 /// may be in a deadlock that TiKV does not detect.
 pub(crate) const FIRST_LOCK_CHECK: Duration = Duration::from_millis(50);
+/// A call leaves TiKV's queue only for a lock that has blocked a whole request. By default, TiKV
+/// lets a request wait for a second, and the age of a lock is known to a tenth of that.
+pub(super) const STUCK_LOCK_AGE_MIN: Duration = Duration::from_millis(900);
 /// A wait for a lock of at least this time gives a client priority in TiKV, for the same time
 /// again. The priority ends soon, or one client's backlog would stop all other clients.
 pub(super) const PRIORITY_TIME: Duration = Duration::from_millis(100);

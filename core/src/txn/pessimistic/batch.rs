@@ -519,10 +519,9 @@ impl Locking<'_> {
             Blocker::NewerVersion(conflict) => {
                 let commit_ts = conflict.conflict_commit_ts;
                 self.lock_call.locks.table().raise(commit_ts);
-                // A response names only one newer version. Without a new timestamp, each of the
-                // other keys could cost a request, and count as a conflict.
-                if attempts.write_conflicts == 1 && self.lock_call.wanted.keys.len() > 1 {
-                    boxed(self.lock_call.locks.raise_to_now(call)).await?;
+                if attempts.write_conflicts == 1 && self.skips_newer_versions() {
+                    let locks = &self.lock_call.locks;
+                    locks.raise_to(locks.cluster().oracle.newest());
                 }
                 self.lock_call.reach_for_update_ts(call).await?;
                 self.on_write_conflict(call, attempts, conflict, backoff)?
@@ -555,6 +554,14 @@ impl Locking<'_> {
         }
     }
 
+    /// Whether the call goes on at the client's newest timestamp after its second conflict. A
+    /// response names only one newer version, so each of the other keys could cost a request. A call
+    /// with a read timestamp pays that, since it reports the newest of those commits.
+    fn skips_newer_versions(&self) -> bool {
+        let wanted = &self.lock_call.wanted;
+        wanted.keys.len() > 1 && wanted.options.read_at().is_none()
+    }
+
     /// Records a write conflict. Fails if the wait is over, and the batch has had
     /// [`NEWER_VERSIONS_MAX`] conflicts.
     fn on_write_conflict(
@@ -576,7 +583,9 @@ impl Locking<'_> {
         }
 
         let cause = Error::WriteConflict(conflict);
-        if wait.is_over(call.now()) && attempts.write_conflicts >= NEWER_VERSIONS_MAX {
+        // The third conflict of several keys can still be with a commit from before the call.
+        let conflicts_max = NEWER_VERSIONS_MAX + u32::from(self.skips_newer_versions());
+        if wait.is_over(call.now()) && attempts.write_conflicts >= conflicts_max {
             return Err(cause);
         }
         // The responses to a call that does not wait are always early. Such a call needs no
@@ -587,7 +596,8 @@ impl Locking<'_> {
         Ok(BatchRetry { cause, backoff })
     }
 
-    /// Retries after a lock whose holder is alive. Fails with `cause` if the wait is over.
+    /// Retries after a lock whose holder is alive. Fails with `cause` if the wait is over, or if the
+    /// call [does not wait for that lock](super::LockOptions::stuck_locks).
     fn on_live_lock(
         &self,
         cause: Error,
@@ -595,7 +605,12 @@ impl Locking<'_> {
         backoff: Option<BackoffKind>,
     ) -> Result<BatchRetry> {
         let wait = self.lock_call.wait;
-        if wait.is_over(now) {
+        let age_of = |ts| self.lock_call.locks.cluster().oracle.age_of(ts, now);
+        let is_stuck = match (&cause, self.lock_call.wanted.options.stuck_locks) {
+            (Error::Locked(lock), Some(stuck)) => stuck.contains(lock, wait.waited(now), age_of),
+            _ => false,
+        };
+        if wait.is_over(now) || is_stuck {
             return Err(cause.after_waiting(wait.waited(now)));
         }
         Ok(BatchRetry { cause, backoff })

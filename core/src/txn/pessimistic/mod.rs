@@ -46,3 +46,4 @@ pub(crate) use plan::LockOptions;
 pub use plan::LockedKey;
 pub(crate) use table::HandedOver;
 pub(crate) use wait::LockWait;
+pub(crate) use wait::StuckLocks;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::wait::StuckLocks;
 use crate::base::{Error, Key, Result, Timestamp, Value, WriteConflict, sorted_keys};
 use crate::txn::buffer::KeyFlags;
 use crate::txn::key_error::lock_upgrade_error;
@@ -15,6 +16,9 @@ use crate::txn::key_error::lock_upgrade_error;
 pub(crate) struct LockOptions {
     /// The lock wait timeout; zero does not wait.
     pub(crate) timeout: Duration,
+    /// The locks at which the call fails before its timeout. No request is shortened for them,
+    /// since a waiter can be passed over between two requests.
+    pub(crate) stuck_locks: Option<StuckLocks>,
     /// Whether the caller skips keys that other transactions hold. Their status is not checked
     /// while their pessimistic locks have not expired.
     pub(crate) skips_held: bool,

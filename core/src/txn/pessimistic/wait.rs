@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::base::Instant;
+use crate::base::error::Locked;
+use crate::base::{Instant, Timestamp};
 
 /// The margin between the end of the wait and the caller's deadline, so that the caller still
 /// learns who holds the lock. The margin is at most a tenth of the time to the deadline.
@@ -58,6 +59,30 @@ impl LockWait {
     /// The time that the call has waited.
     pub(super) fn waited(&self, now: Instant) -> Duration {
         now - self.began
+    }
+}
+
+/// The locks whose holders seem to be stuck.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StuckLocks {
+    /// The time for which such a lock has blocked the call.
+    pub(crate) after: Duration,
+    /// A holder for which the call waits all the same.
+    pub(crate) except: Option<Timestamp>,
+}
+
+impl StuckLocks {
+    /// Whether `lock` is one of them, for a call that has `waited`. `age_of` gives the age of a
+    /// timestamp.
+    pub(crate) fn contains(
+        self,
+        lock: &Locked,
+        waited: Duration,
+        age_of: impl FnOnce(Timestamp) -> Duration,
+    ) -> bool {
+        // In a queue that moves, each lock is newer than the previous holder's commit.
+        let age = age_of(lock.for_update_ts.unwrap_or(lock.held_by));
+        age.min(waited) >= self.after && self.except != Some(lock.held_by)
     }
 }
 

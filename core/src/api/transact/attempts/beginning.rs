@@ -148,6 +148,7 @@ impl TxnAttempts<'_> {
             hold: self.machine.retries().hold(Lane::Exclusive),
             end_of_wait: self.schedule().end_of_lock_wait(),
             holders: self.machine.awaited_holders(),
+            earlier_wait: self.machine.take_earlier_wait(),
             polls: self.turns.poll_check().clone(),
         };
         let reservation = self.reservation.insert(Box::new(Reservation::new(

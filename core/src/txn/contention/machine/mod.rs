@@ -38,7 +38,7 @@ pub(crate) use self::states::{
     LostAttempt, PreparedAttempt, Retry, TurnAction, TurnClaim,
 };
 use super::keys::ContendedKeys;
-use super::lock_plan::{AwaitedHolders, is_stall};
+use super::lock_plan::{AwaitedHolders, stall_time};
 use super::queue::{Position, TurnKeys};
 use super::retry::{Approach, KeyScope, LossReason, Retries};
 use super::schedule::Schedule;
@@ -67,6 +67,8 @@ pub(crate) struct AttemptMachine {
     doubted_wait: Option<Box<DoubtedWait>>,
     /// The holder of the last such lock.
     known_holder: Option<Timestamp>,
+    /// The length of the doubted wait that the next lock request continues.
+    earlier_wait: Duration,
     /// Whether the call has waited in a queue, in this client or in TiKV.
     has_queued: bool,
     /// The number of times that the call has left the queue of a range to run without the turn.
@@ -77,6 +79,7 @@ pub(crate) struct AttemptMachine {
 #[derive(Debug)]
 struct DoubtedWait {
     key: Key,
+    waited: Duration,
     /// The error of the call if it still needs the key. `None` if it has time to wait further.
     error: Option<Box<Error>>,
 }
@@ -101,6 +104,7 @@ impl AttemptMachine {
             is_group: false,
             doubted_wait: None,
             known_holder: None,
+            earlier_wait: Duration::ZERO,
             has_queued: false,
             early_runs: 0,
         }
@@ -151,6 +155,12 @@ impl AttemptMachine {
             return AwaitedHolders::All;
         }
         AwaitedHolders::Only(self.known_holder)
+    }
+
+    /// Takes the time for which the call has waited for the keys of its next lock request. A run of
+    /// the closure that still needs the locked key does not start the limit of that wait again.
+    pub(crate) fn take_earlier_wait(&mut self) -> Duration {
+        std::mem::take(&mut self.earlier_wait)
     }
 
     /// The locked key for which the closure is running again.
@@ -229,7 +239,9 @@ impl AttemptMachine {
     /// without a position in TiKV's queue.
     #[cold]
     fn on_key_needed(&mut self, approach: Approach) -> Transition {
-        match self.doubted_wait.take().and_then(|wait| wait.error) {
+        let wait = self.doubted_wait.take();
+        self.earlier_wait = wait.as_ref().map_or(Duration::ZERO, |wait| wait.waited);
+        match wait.and_then(|wait| wait.error) {
             Some(error) => (AttemptState::Ended, AttemptStep::ReleaseAndFail(error)),
             None => (AttemptState::Committing(approach), AttemptStep::Discard),
         }
@@ -449,7 +461,7 @@ impl AttemptMachine {
         // hold of this call. This call may get stuck in the same way, and so may every other client
         // that waits for the keys.
         let hold = self.retries.hold(Lane::Exclusive);
-        let was_stuck = locks.was_released || is_stall(locks.idle, hold);
+        let was_stuck = locks.was_released || locks.idle >= stall_time(hold);
         if was_stuck && self.retries.kind() != CallKind::Blind && !self.has_met_stall {
             self.has_met_stall = true;
             let turns = TurnAction::ReleaseAll;
@@ -504,8 +516,11 @@ impl AttemptMachine {
         error: Option<Box<Error>>,
         now: Instant,
     ) -> Transition {
-        let key = lock.key.clone();
-        self.doubted_wait = Some(Box::new(DoubtedWait { key, error }));
+        self.doubted_wait = Some(Box::new(DoubtedWait {
+            key: lock.key.clone(),
+            waited: lock.waited,
+            error,
+        }));
         self.known_holder = Some(lock.held_by);
         self.retry(approach, LossReason::Stalled, None, TurnAction::Keep, now)
     }

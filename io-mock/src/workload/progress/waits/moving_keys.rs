@@ -26,6 +26,8 @@ const ROUNDS: u64 = 6;
 const CALLS_MAX: u64 = 3;
 /// "Each attempt blocks others for at most twice the call's longest attempt plus half a second."
 const HOLD_MIN: Duration = Duration::from_millis(500);
+/// The time for which TiKV lets a lock request wait. Only then does the call see the lock.
+const LOCK_REQUEST_WAIT: Duration = Duration::from_secs(1);
 /// The longest backoff after a call has met a lock.
 const LOCK_BACKOFF_MAX: Duration = Duration::from_secs(3);
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -184,10 +186,10 @@ impl Round {
     }
 
     /// The time in which a call ends if its keys are free. Each call of the round may lose an
-    /// attempt, wait for its former keys for one hold, and then commit.
+    /// attempt, wait for its former keys for one hold and one request, and then commit.
     fn limit(&self, sim: &Sim) -> Duration {
         let attempt = self.work + transaction_time(sim) * 2;
         let hold = attempt * 2 + HOLD_MIN;
-        (attempt * 3 + hold) * self.calls as u32
+        (attempt * 3 + hold + LOCK_REQUEST_WAIT) * self.calls as u32
     }
 }

@@ -1,4 +1,7 @@
-//! A timestamp that is polled long after PD has granted it does not seem new.
+//! The time at which a future is polled is not taken for the time of its response.
+
+use tikv_core::ReplicaRead;
+use tikv_tests::searches::contention::data_centre;
 
 use super::*;
 use crate::txn::gc::safe_point::collect_garbage;
@@ -52,6 +55,49 @@ fn a_timestamp_that_was_polled_late_does_not_make_other_calls_read_old_data() {
 
         let recent = client.oracle().low_resolution().await?;
         assert!(Some(recent) > written_at);
+        Ok(())
+    });
+}
+
+#[test]
+fn reads_that_are_polled_late_do_not_make_their_store_slow() {
+    data_centre().run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?;
+        let snapshot = async || {
+            let snapshot = client.snapshot().await?;
+            Ok::<_, Error>(snapshot.with_replica_read(ReplicaRead::PreferLeader))
+        };
+        for _ in 0..40 {
+            snapshot().await?.batch_get(["k", "z"]).await?;
+            sim.sleep(SECOND).await;
+        }
+
+        let snapshot = snapshot().await?;
+        let reads = stream::iter(0..400).map(|row| snapshot.get(format!("k{row}")));
+        let mut rows = pin!(reads.buffered(8));
+        while let Some(row) = rows.next().await {
+            row?;
+            sim.sleep(ms(50)).await;
+        }
+        let stores = client.regions().stores().await?;
+        assert!(stores.iter().all(|store| !store.is_slow), "{stores:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_barrier_that_was_polled_late_is_renewed_in_time() {
+    calm(&[]).run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?;
+        let at = client.current_timestamp().await?;
+        let gc = client.gc();
+        let set = begin(gc.barrier("backup", at, 600 * SECOND)).await;
+        sim.sleep(190 * SECOND).await;
+        let barrier = set.await?;
+        sim.sleep(190 * SECOND).await;
+        barrier.leave();
+        let ttl = gc.status().await?.barriers[0].ttl;
+        assert!(ttl >= Some(599 * SECOND), "{ttl:?}");
         Ok(())
     });
 }

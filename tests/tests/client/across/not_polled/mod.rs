@@ -2,8 +2,8 @@
 
 mod busy_keys;
 mod deadlines;
+mod late_polls;
 mod limits;
-mod timestamps;
 mod transactions;
 
 use std::pin::{Pin, pin};

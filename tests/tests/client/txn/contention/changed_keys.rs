@@ -90,3 +90,67 @@ fn a_call_keeps_its_position_among_slow_lock_holders() {
         Ok(())
     });
 }
+
+/// Runs a call that loses its first attempt, and then queues behind `holders` older transactions.
+/// Each of them locks the key for `hold`. Returns the call's result, its time and its runs.
+async fn behind_holders(
+    sim: &Sim,
+    options: TransactionOptions,
+    holders: usize,
+    hold: Duration,
+) -> Result<(Result<()>, Duration, u32)> {
+    let client = client_with(sim, |_| {}).await?;
+    let mut older = Vec::new();
+    for other in clients(sim, holders).await? {
+        older.push(other.begin_pessimistic().await?);
+    }
+    let runs = Cell::new(0);
+    let body = async |txn: Transaction| {
+        txn.batch_put([("batch", "1"), ("own", "1")]).await?;
+        if runs.replace(runs.get() + 1) == 0 {
+            sim.cluster().put("own", "other");
+            sim.sleep(ms(20)).await;
+        }
+        Ok::<_, Error>(())
+    };
+    let began = sim.now();
+    let call = async {
+        let result = client.transact_with(options, body).await;
+        (result, sim.now().since(began), runs.get())
+    };
+    let holding = join_all(older.into_iter().map(async |txn| {
+        sim.sleep(ms(10)).await;
+        txn.put("batch", "held").await?;
+        sim.sleep(hold).await;
+        txn.commit().await.map(drop)
+    }));
+    let (ended, held) = join(call, holding).await;
+    held.into_iter().collect::<Result<()>>()?;
+    Ok(ended)
+}
+
+#[test]
+fn a_call_stays_in_a_queue_whose_holders_take_less_than_a_second() {
+    data_centre().run(async |sim| {
+        let options = TransactionOptions::optimistic();
+        let (result, time, runs) = behind_holders(&sim, options, 5, ms(700)).await?;
+        assert_eq!((result, runs), (Ok(()), 2), "{time:?}");
+        assert!(time > ms(3_500), "{time:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn another_run_of_the_closure_does_not_start_the_lock_timeout_again() {
+    data_centre().run(async |sim| {
+        let options = TransactionOptions::optimistic().commit_lock_timeout(ms(3_000));
+        let (result, time, runs) = behind_holders(&sim, options, 5, ms(1_500)).await?;
+        let Err(Error::Locked(lock)) = result else {
+            panic!("{result:?} after {time:?}");
+        };
+        assert!(runs > 2, "{runs}");
+        assert!(lock.waited > ms(2_990), "{lock:?}");
+        assert!(time < ms(3_300), "{time:?}");
+        Ok(())
+    });
+}
