@@ -63,10 +63,11 @@ pub(crate) struct LockLimits {
     pub(crate) polls: Arc<PollCheck>,
     /// For a call with a timeout, the time from which another transaction's lock is a conflict.
     pub(crate) end_of_wait: Option<Instant>,
-    /// The lock of any other transaction is an error once it [seems stuck](stuck_lock_age).
+    /// In [`Reservation::lock`], the lock of any other transaction is an error once it
+    /// [seems stuck](stuck_lock_age). The commit waits for all locks: its closure needs the keys.
     pub(crate) holders: AwaitedHolders,
-    /// The time for which the call has waited for these keys before such an error.
-    pub(crate) earlier_wait: Duration,
+    /// The key of the call's last such error, with the time for which the call has waited for it.
+    pub(crate) earlier_wait: Option<(Key, Duration)>,
 }
 
 /// The removal of a reservation's locks at the end of their hold.
@@ -129,7 +130,15 @@ impl Reservation {
         let Some((first, others)) = plan.steps.split_first() else {
             return Ok(());
         };
+        let stuck_locks = match self.limits.holders {
+            AwaitedHolders::All => None,
+            AwaitedHolders::Only(except) => Some(StuckLocks {
+                min_age: stuck_lock_age(self.limits.hold),
+                except,
+            }),
+        };
         let options = LockOptions {
+            stuck_locks,
             return_values: plan.steps.iter().map(Vec::len).sum::<usize>() <= LOCKED_VALUES_MAX,
             ..LockOptions::default()
         };
@@ -303,7 +312,7 @@ impl Reservation {
 
     /// Locks keys. Another transaction's lock is a conflict if the holder may not wait for it, and
     /// [`Error::Locked`] after as long a wait as an optimistic commit would allow. That error comes
-    /// sooner for a lock whose holder is not [awaited](LockLimits::holders).
+    /// sooner for the [stuck locks](LockOptions::stuck_locks) of `options`.
     async fn wait_for_locks(
         &self,
         io: &Io<'_>,
@@ -319,16 +328,15 @@ impl Reservation {
         } else {
             Some(began)
         };
-        let earlier_wait = self.limits.earlier_wait;
+        let earlier_wait = match &self.limits.earlier_wait {
+            Some((key, waited)) if keys.contains(key) => *waited,
+            _ => Duration::ZERO,
+        };
         let time_left = |limit: Duration| limit.saturating_sub(earlier_wait);
         let fails_at = self.wait_limit(io).map(|limit| began + time_left(limit));
         let end = earliest(conflicts_at, fails_at).unwrap_or(Instant::FAR_FUTURE);
 
         let has_locks = self.expiry.is_some();
-        if let AwaitedHolders::Only(except) = self.limits.holders {
-            let after = stuck_lock_age(self.limits.hold);
-            options.stuck_locks = Some(StuckLocks { after, except });
-        }
         loop {
             options.timeout = end.since(io.now());
             if let Some(expiry) = &self.expiry {
@@ -347,7 +355,7 @@ impl Reservation {
             let waited = now.since(began);
             // Only a lock that seems stuck ends a lock call long before its timeout.
             let stuck_locks = options.stuck_locks;
-            let is_early = stuck_locks.is_some_and(|stuck| lock.waited >= stuck.after)
+            let is_early = stuck_locks.is_some_and(|stuck| lock.waited >= stuck.min_age)
                 && end.since(now) >= LOCK_WAIT_MIN;
             let is_last = reaches_end && !is_early;
 

@@ -52,7 +52,7 @@ impl LockPlan {
     }
 }
 
-/// The transactions for whose locks an attempt may wait longer than its hold.
+/// The transactions for whose locks an attempt waits even if they [seem stuck](stuck_lock_age).
 ///
 /// An attempt locks the keys of the previous one. If the closure chooses its keys by what it reads,
 /// it may need others by now. So a long wait is justified only if the closure has run since the

@@ -554,9 +554,9 @@ impl Locking<'_> {
         }
     }
 
-    /// Whether the call goes on at the client's newest timestamp after its second conflict. A
-    /// response names only one newer version, so each of the other keys could cost a request. A call
-    /// with a read timestamp pays that, since it reports the newest of those commits.
+    /// Whether the call continues with the client's newest timestamp after its second conflict. A
+    /// response names only one newer version, so each of the other keys could need a request. A
+    /// call with a read timestamp sends those requests, since it reports the newest of the commits.
     fn skips_newer_versions(&self) -> bool {
         let wanted = &self.lock_call.wanted;
         wanted.keys.len() > 1 && wanted.options.read_at().is_none()

@@ -65,8 +65,8 @@ impl LockWait {
 /// The locks whose holders seem to be stuck.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StuckLocks {
-    /// The time for which such a lock has blocked the call.
-    pub(crate) after: Duration,
+    /// The least time for which such a lock has blocked the call.
+    pub(crate) min_age: Duration,
     /// A holder for which the call waits all the same.
     pub(crate) except: Option<Timestamp>,
 }
@@ -80,9 +80,10 @@ impl StuckLocks {
         waited: Duration,
         age_of: impl FnOnce(Timestamp) -> Duration,
     ) -> bool {
-        // In a queue that moves, each lock is newer than the previous holder's commit.
+        // A lock's timestamp is above the last commit of its key. So the age stays low in a queue
+        // whose holders commit, and it includes the time of earlier holders that have rolled back.
         let age = age_of(lock.for_update_ts.unwrap_or(lock.held_by));
-        age.min(waited) >= self.after && self.except != Some(lock.held_by)
+        age.min(waited) >= self.min_age && self.except != Some(lock.held_by)
     }
 }
 

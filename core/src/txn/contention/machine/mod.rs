@@ -67,8 +67,8 @@ pub(crate) struct AttemptMachine {
     doubted_wait: Option<Box<DoubtedWait>>,
     /// The holder of the last such lock.
     known_holder: Option<Timestamp>,
-    /// The length of the doubted wait that the next lock request continues.
-    earlier_wait: Duration,
+    /// The key and the length of the doubted wait that the next lock request continues.
+    earlier_wait: Option<Box<(Key, Duration)>>,
     /// Whether the call has waited in a queue, in this client or in TiKV.
     has_queued: bool,
     /// The number of times that the call has left the queue of a range to run without the turn.
@@ -104,7 +104,7 @@ impl AttemptMachine {
             is_group: false,
             doubted_wait: None,
             known_holder: None,
-            earlier_wait: Duration::ZERO,
+            earlier_wait: None,
             has_queued: false,
             early_runs: 0,
         }
@@ -149,7 +149,7 @@ impl AttemptMachine {
         is_recent && !self.uses_start_ts
     }
 
-    /// The lock holders for which the call's next lock request may wait longer than the hold.
+    /// The lock holders for which the call's next lock request waits even if they seem stuck.
     pub(crate) fn awaited_holders(&self) -> AwaitedHolders {
         if self.retries.kind() == CallKind::Blind || self.is_group || self.is_for_range() {
             return AwaitedHolders::All;
@@ -157,10 +157,10 @@ impl AttemptMachine {
         AwaitedHolders::Only(self.known_holder)
     }
 
-    /// Takes the time for which the call has waited for the keys of its next lock request. A run of
-    /// the closure that still needs the locked key does not start the limit of that wait again.
-    pub(crate) fn take_earlier_wait(&mut self) -> Duration {
-        std::mem::take(&mut self.earlier_wait)
+    /// Takes the locked key that the closure still needs, with the time for which the call has
+    /// waited for it. The closure's run does not start the limit of that wait again.
+    pub(crate) fn take_earlier_wait(&mut self) -> Option<(Key, Duration)> {
+        self.earlier_wait.take().map(|wait| *wait)
     }
 
     /// The locked key for which the closure is running again.
@@ -239,12 +239,13 @@ impl AttemptMachine {
     /// without a position in TiKV's queue.
     #[cold]
     fn on_key_needed(&mut self, approach: Approach) -> Transition {
-        let wait = self.doubted_wait.take();
-        self.earlier_wait = wait.as_ref().map_or(Duration::ZERO, |wait| wait.waited);
-        match wait.and_then(|wait| wait.error) {
-            Some(error) => (AttemptState::Ended, AttemptStep::ReleaseAndFail(error)),
-            None => (AttemptState::Committing(approach), AttemptStep::Discard),
+        if let Some(wait) = self.doubted_wait.take() {
+            if let Some(error) = wait.error {
+                return (AttemptState::Ended, AttemptStep::ReleaseAndFail(error));
+            }
+            self.earlier_wait = Some(Box::new((wait.key, wait.waited)));
         }
+        (AttemptState::Committing(approach), AttemptStep::Discard)
     }
 
     fn note_busy_keys(&mut self, busy: Option<Box<TurnKeys>>) {

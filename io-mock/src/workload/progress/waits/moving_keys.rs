@@ -168,7 +168,6 @@ impl Round {
         };
         match result {
             Ok(()) => Ok(()),
-            Err(Error::Locked(lock)) if lock.key == self.target(sim) => Ok(()),
             // The loop has checked the wait.
             Err(Error::DeadlineExceeded(_)) if blocked_at.is_some() => Ok(()),
             Err(Error::TooManyRequests { .. }) if episode.max_in_flight.is_some() => Ok(()),

@@ -154,3 +154,76 @@ fn another_run_of_the_closure_does_not_start_the_lock_timeout_again() {
         Ok(())
     });
 }
+
+/// Locks `key` in a new transaction for `time`, and then writes it.
+async fn hold_key(sim: &Sim, client: &TransactionClient, key: &str, time: Duration) -> Result<()> {
+    let txn = client.begin_pessimistic().await?;
+    txn.put(key, "held").await?;
+    sim.sleep(time).await;
+    txn.commit().await.map(drop)
+}
+
+#[test]
+fn the_wait_for_one_key_does_not_shorten_the_lock_timeout_of_another() {
+    data_centre().run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?;
+        let other = client_with(&sim, |_| {}).await?;
+        let runs = Cell::new(0);
+        let body = async |txn: Transaction| {
+            txn.batch_put([("a", "1"), ("n", "1"), ("own", "1")])
+                .await?;
+            if runs.replace(runs.get() + 1) == 0 {
+                sim.cluster().put("own", "other");
+                sim.sleep(ms(20)).await;
+            }
+            Ok::<_, Error>(())
+        };
+        let options = TransactionOptions::optimistic().commit_lock_timeout(ms(1_200));
+        let holders = join(
+            hold_key(&sim, &other, "a", ms(1_100)),
+            hold_key(&sim, &other, "n", ms(1_400)),
+        );
+        let ((first, second), call) = join(holders, client.transact_with(options, body)).await;
+        first.and(second).and(call)?;
+        Ok(())
+    });
+}
+
+/// No lock is held for nearly as long as a call without a timeout may wait for it.
+#[test]
+fn calls_whose_keys_depend_on_their_reads_all_commit_beside_slow_lock_holders() {
+    const ROWS: [&str; 4] = ["a", "b", "x", "y"];
+    for seed in 0..8 {
+        data_centre().run(async move |sim| {
+            let end = sim.now() + ms(100_000);
+            let callers = clients(&sim, 3).await?;
+            let calls = callers.iter().enumerate().map(async |(index, client)| {
+                let mut rng = sim.rng(&format!("caller {index} of {seed}"));
+                while sim.now() < end {
+                    let append = async |txn: Transaction| {
+                        let count = txn.get("count").await?;
+                        let row = ROWS[number(count.clone()) % ROWS.len()];
+                        txn.put("count", plus_one(count)).await?;
+                        txn.put(row, "row").await
+                    };
+                    client.transact(append).await?;
+                    sim.sleep(ms(rng.below(1_000))).await;
+                }
+                Ok::<_, Error>(())
+            });
+            let holders = clients(&sim, 2).await?;
+            let holds = holders.iter().enumerate().map(async |(index, client)| {
+                let mut rng = sim.rng(&format!("holder {index} of {seed}"));
+                while sim.now() < end {
+                    let row = ROWS[rng.index(ROWS.len())];
+                    hold_key(&sim, client, row, ms(rng.below(5_000))).await?;
+                    sim.sleep(ms(rng.below(500))).await;
+                }
+                Ok::<_, Error>(())
+            });
+            let (called, held) = join(try_join_all(calls), try_join_all(holds)).await;
+            called.and(held)?;
+            Ok(())
+        });
+    }
+}
