@@ -168,21 +168,23 @@ fn the_wait_for_one_key_does_not_shorten_the_lock_timeout_of_another() {
     data_centre().run(async |sim| {
         let client = client_with(&sim, |_| {}).await?;
         let other = client_with(&sim, |_| {}).await?;
+        // The holders come while the retry locks `own`. It then waits for each key in their order.
+        fail_for_key(&sim, "PessimisticLock", "own", Failure::Delay(ms(20)));
         let runs = Cell::new(0);
         let body = async |txn: Transaction| {
             txn.batch_put([("a", "1"), ("n", "1"), ("own", "1")])
                 .await?;
             if runs.replace(runs.get() + 1) == 0 {
                 sim.cluster().put("own", "other");
-                sim.sleep(ms(20)).await;
             }
             Ok::<_, Error>(())
         };
         let options = TransactionOptions::optimistic().commit_lock_timeout(ms(1_200));
-        let holders = join(
-            hold_key(&sim, &other, "a", ms(1_100)),
-            hold_key(&sim, &other, "n", ms(1_400)),
-        );
+        let holders = async {
+            sim.sleep(ms(10)).await;
+            let first = hold_key(&sim, &other, "a", ms(1_100));
+            join(first, hold_key(&sim, &other, "n", ms(1_400))).await
+        };
         let ((first, second), call) = join(holders, client.transact_with(options, body)).await;
         first.and(second).and(call)?;
         Ok(())
