@@ -36,6 +36,8 @@ struct Promised {
     possible: Keys,
     /// The keys that another transaction has begun to write.
     of_others: Keys,
+    /// The keys of the calls for shared locks.
+    shared: Keys,
     /// Changes whenever an attempt ends.
     attempt: u32,
 }
@@ -164,6 +166,9 @@ impl Case<'_> {
             first,
             [second, self.held, first, first, first][rng.index(5)],
         ]);
+        if kind == Shared {
+            promised.borrow_mut().shared.extend(&keys);
+        }
         let is_lock = matches!(kind, Lock | OnlyIfExists | AtTimestamp);
         let is_of_attempt = is_lock && keys.len() == 1 && self.statement.is_some();
         let drop_after = [WAY * rng.below(4) as u32, 1_000 * SECOND][usize::from(rng.below(8) > 0)];
@@ -184,6 +189,11 @@ impl Case<'_> {
                     } else if promised.attempt == attempt {
                         promised.to_the_attempt.extend(keys);
                     }
+                }
+                // TiKV upgrades no shared lock. That of a failed call stays while its rollback is late.
+                Some(Err(Error::Locked(lock))) if lock.held_by == txn.start_timestamp() => {
+                    let was_shared = promised.shared.iter().any(|key| key[..] == lock.key[..]);
+                    assert!(has_faults && was_shared, "{lock:?}");
                 }
                 // `LockKeys`: "another transaction held a lock for longer than this call may wait".
                 Some(Err(error @ Error::Locked(_))) => {
