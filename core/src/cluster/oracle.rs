@@ -9,7 +9,7 @@ use crate::backoff::budget;
 use crate::base::{BackoffKind, Error, Instant, Mutex, Result, Timestamp, boxed};
 use crate::call::{Call, CallOptions};
 use crate::driver::Io;
-use crate::pd::{Grant, PdClient};
+use crate::pd::{GrantedTimestamp, PdClient};
 use crate::task::Flights;
 use crate::telemetry::metrics::AdminMeasure;
 
@@ -56,8 +56,8 @@ impl NewestGrant {
     /// time, all versions would seem younger than they are, and skip the check of the safe point.
     /// So after a slow request, the previous grant decides. If there is none, the earliest possible
     /// time is the safe one.
-    fn followed_by(self, grant: Grant, ended_at: Instant) -> Self {
-        let Grant { ts, requested_at } = grant;
+    fn followed_by(self, grant: GrantedTimestamp, ended_at: Instant) -> Self {
+        let GrantedTimestamp { ts, requested_at } = grant;
         let granted_at = if ended_at.since(requested_at) <= PROMPT_GRANT_MAX {
             ended_at
         } else if self.ts.is_zero() {
@@ -103,7 +103,7 @@ impl TimestampSource {
                 grant if grant.ts > before => break grant,
                 // A driver detects a regression only among the timestamps of one server, so a
                 // regression after a change of server is caught here.
-                Grant { ts, .. } => {
+                GrantedTimestamp { ts, .. } => {
                     boxed(back_off_after_regression(
                         &self.pd,
                         call,
@@ -123,7 +123,7 @@ impl TimestampSource {
         Ok(grant.ts)
     }
 
-    fn record_grant(&self, grant: Grant, ended_at: Instant) {
+    fn record_grant(&self, grant: GrantedTimestamp, ended_at: Instant) {
         let mut granted = self.granted.lock();
         if grant.ts <= granted.ts {
             return;
@@ -301,7 +301,7 @@ mod tests {
             (NewestGrant::default(), 52_100, 7_000, 7_000),
             (NewestGrant::default(), 52_100, 9_500, 2_000),
         ] {
-            let grant = Grant {
+            let grant = GrantedTimestamp {
                 ts: Timestamp::new(physical_ms, 1),
                 requested_at: at(2_000),
             };

@@ -81,7 +81,7 @@ pub(crate) use keyspaces::keyspace_id;
 pub(crate) use lookup_batch::PdRegion;
 pub use resolved::MinResolved;
 pub(crate) use resource_groups::DEFAULT_GROUP;
-pub(crate) use timestamps::Grant;
+pub(crate) use timestamps::GrantedTimestamp;
 pub(crate) use watch::{KeyspacesPosition, WatchPosition};
 pub use watch::{MetadataChange, SafePointChange};
 pub(crate) use watcher::Watcher;

@@ -31,7 +31,7 @@ use crate::wire::{Command, Response};
 
 /// A timestamp that PD has granted.
 #[derive(Clone, Copy)]
-pub(crate) struct Grant {
+pub(crate) struct GrantedTimestamp {
     pub(crate) ts: Timestamp,
     /// The start of the request that got it.
     pub(crate) requested_at: Instant,
@@ -48,7 +48,10 @@ impl PdClient {
     }
 
     /// A new timestamp.
-    pub(crate) async fn timestamp(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Grant> {
+    pub(crate) async fn timestamp(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+    ) -> Result<GrantedTimestamp> {
         loop {
             let error = match self.timestamp_once(call).await {
                 Ok(grant) => return Ok(grant),
@@ -114,7 +117,7 @@ impl PdClient {
         let mut call = call.step(budget::TSO_MS);
         while !self.allocator_cache.has_default_group_reached(wanted) {
             let cause = match self.timestamp_from(&mut call, Allocator::PdLeader).await {
-                Ok(Grant { ts, .. }) => {
+                Ok(GrantedTimestamp { ts, .. }) => {
                     self.allocator_cache.on_default_group_reached(ts);
                     if ts >= wanted {
                         break;
@@ -137,7 +140,7 @@ impl PdClient {
         Ok(())
     }
 
-    async fn timestamp_once(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Grant> {
+    async fn timestamp_once(self: &Arc<Self>, call: &mut Call<'_>) -> Result<GrantedTimestamp> {
         let allocator = self.allocator(call).await?;
         self.timestamp_from(call, allocator).await
     }
@@ -148,7 +151,7 @@ impl PdClient {
         self: &Arc<Self>,
         call: &mut Call<'_>,
         allocator: Allocator,
-    ) -> Result<Grant> {
+    ) -> Result<GrantedTimestamp> {
         let (url, group) = match allocator {
             Allocator::PdLeader => (self.leader(call).await?, None),
             Allocator::Member(url) => (url, None),
@@ -195,7 +198,7 @@ impl PdClient {
             // The lookup continues in its task, so the caller does not wait for it.
             drop(self.look_up_allocator(call.io()));
         }
-        Ok(Grant {
+        Ok(GrantedTimestamp {
             ts: granted,
             requested_at: now,
         })
