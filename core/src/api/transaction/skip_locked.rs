@@ -84,7 +84,7 @@ impl SkipLockedState {
             let following = sorted_keys(candidates.keys.range(passed..).cloned().collect());
             self.try_and_list(call, locks, &keys, following, wanted)
                 .await?
-        } else if let Some(outcomes) = try_together(call, locks, &keys).await? {
+        } else if let Some(outcomes) = try_together(call, &keys).await? {
             outcomes
         } else {
             self.is_contended = true;
@@ -178,11 +178,7 @@ fn choose(keys: &VecDeque<Key>, held: &BTreeSet<Key>, count: usize) -> Chosen {
 
 /// Tries all rows with one lock call, unless the transaction has written one of them. Returns
 /// `None` if that call was refused. The locks of a refused call are released.
-async fn try_together(
-    call: &TxnCall<'_>,
-    locks: &TxnLocks,
-    keys: &[Key],
-) -> Result<Option<Vec<RowOutcome>>> {
+async fn try_together(call: &TxnCall<'_>, keys: &[Key]) -> Result<Option<Vec<RowOutcome>>> {
     let is_unwritten =
         |key: &Key| matches!(call.txn.lock_buffer().lookup(key), Ok(Overlay::Unknown));
     if keys.len() < 2 || !keys.iter().all(is_unwritten) {
@@ -192,8 +188,9 @@ async fn try_together(
     match call.lock_and_read(keys, without_waiting(true)).await {
         Err(Error::Locked(_) | Error::WriteConflict(_)) => Ok(None),
         // `only_if_exists` on several keys needs a primary lock. The transaction had a primary when
-        // the round began, but the earlier call that was locking it has failed since.
-        Err(Error::InvalidArgument { .. }) if locks.primary().is_none() => Ok(None),
+        // the round began, but the earlier call that was locking it has failed since. A later call
+        // may have chosen another primary by now. Any other refusal is repeated for a single key.
+        Err(Error::InvalidArgument { .. }) => Ok(None),
         values => Ok(Some(values?.into_iter().map(outcome_of).collect())),
     }
 }
