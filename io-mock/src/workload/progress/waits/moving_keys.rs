@@ -170,6 +170,12 @@ impl Round {
             Ok(()) => Ok(()),
             // The loop has checked the wait.
             Err(Error::DeadlineExceeded(_)) if blocked_at.is_some() => Ok(()),
+            // The holder has left so late that the commit was in flight at the timeout.
+            Err(Error::Undetermined(commit))
+                if blocked_at.is_some() && matches!(commit.cause, Error::DeadlineExceeded(_)) =>
+            {
+                Ok(())
+            }
             Err(Error::TooManyRequests { .. }) if episode.max_in_flight.is_some() => Ok(()),
             Err(error) => {
                 let detail = format!("{error}: {self:?}");
