@@ -238,6 +238,9 @@ impl Executor {
     fn remove(&mut self, index: usize) {
         let gone = self.tasks[index].take();
         self.free.push(index);
+        if let Some(task) = &gone {
+            self.shared.lock().faults.running_commits.remove(&task.id);
+        }
         drop(gone);
     }
 

@@ -294,6 +294,7 @@ impl SimState {
     /// Starts an action of a client. Returns its number.
     pub(crate) fn start(&mut self, client: ClientId, action: Action<'_>, reply: Responder) -> u64 {
         let (task, mut kind) = self.running;
+        let call = reply.label();
         let is_applications = matches!(
             action,
             Action::Sleep {
@@ -306,8 +307,7 @@ impl SimState {
         }
         if !matches!(action, Action::Sleep { .. }) {
             let requests = self.operations.count_request(self.now, task, &reply);
-            let label = reply.label();
-            self.protocol_checks.count_request(client, requests, label);
+            self.protocol_checks.count_request(client, requests, call);
             self.schedule_sweep();
         }
         let request = match action {
@@ -320,7 +320,6 @@ impl SimState {
             _ => None,
         };
         let wait = |state: &mut SimState, reason| {
-            let call = reply.label();
             let waiter = state.operations.wait((task, kind), client, reason, reply);
             if let Some((label, key)) = request {
                 let repeats = &mut state.repeats;
@@ -330,6 +329,7 @@ impl SimState {
         };
         let waiter = match action {
             Action::Send(rpc) => {
+                self.note_running_commit(call, rpc.command);
                 let address = rpc.via.unwrap_or(rpc.to).address();
                 let from = self.nodes.find(address);
                 let label = rpc.command.label();

@@ -1,5 +1,6 @@
 //! Tests of the simulator itself.
 
+mod abrupt_gc;
 mod raw_client;
 mod timing;
 

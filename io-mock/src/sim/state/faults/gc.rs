@@ -6,7 +6,8 @@
 //! GC skips ten minutes, in which real clients would have renewed their barriers and learned of
 //! the safe point. So barriers are extended, and old versions stay: a reader gets correct data until
 //! its client refuses it. Only the built-in workloads get an abrupt GC, which does neither, and
-//! whose stores refuse older readers.
+//! whose stores refuse older readers. Feeds and commits can't be refused in that way, so it removes
+//! nothing that they rely on.
 //!
 //! Flashback restores what the region holds already: it blocks the region for a while and changes
 //! no data.
@@ -15,6 +16,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tikv_core::wire::Command;
 
 use crate::cluster::mvcc::lock::KeyLock;
 use crate::cluster::region::RegionId;
@@ -64,13 +66,37 @@ impl SimState {
             && !self.feed_calls.are_expected
             && self.cluster.change_data().stats(None).calls == 0
         {
-            self.cluster.run_gc();
+            self.remove_old_versions();
         }
         self.recorder.log(self.now, || {
             format!("GC up to {reached}; PD's clock skips {} s", leap.as_secs())
         });
         if reached > EPOCH_MS << 18 {
             self.recorder.hit(CoveragePoint::GcRan);
+        }
+    }
+
+    /// Removes old versions up to the safe point, but none that a running commit may need.
+    ///
+    /// After a lost response, a commit learns its outcome from its own records. It trusts their
+    /// absence if a cached safe point is below its start, since real GC waits 100 s.
+    fn remove_old_versions(&mut self) {
+        let safe_point = self.cluster.pd().gc().gc_safe_point;
+        let oldest_commit = self.faults.running_commits.values().min();
+        let limit = oldest_commit.map_or(u64::MAX, |start_ts| start_ts.saturating_sub(1));
+        self.cluster.run_gc_to(safe_point.min(limit));
+    }
+
+    /// Notes the transaction of the running task, if that is a commit and sends this request.
+    pub(crate) fn note_running_commit(&mut self, label: &str, command: &Command) {
+        let start_ts = match command {
+            Command::Prewrite(request) => request.start_version,
+            Command::Commit(request) => request.start_version,
+            _ => return,
+        };
+        if self.faults.is_gc_abrupt && label == "commit" {
+            let (task, _) = self.running;
+            self.faults.running_commits.insert(task, start_ts);
         }
     }
 

@@ -27,6 +27,8 @@ pub(crate) struct FaultState {
     pub(crate) partitions: BTreeMap<ClientId, AimedPartition>,
     /// Whether GC lets barriers expire in the time that it skips, and removes versions at once.
     pub(crate) is_gc_abrupt: bool,
+    /// The start timestamps of the commits whose records an abrupt GC must keep, by their tasks.
+    pub(crate) running_commits: BTreeMap<u64, u64>,
     /// Whether the callers of a built-in workload keep futures that they do not poll.
     #[cfg_attr(not(feature = "workloads"), allow(dead_code))]
     pub(crate) has_unpolled_futures: bool,
