@@ -24,6 +24,9 @@ const EARLY_REFRESH_MIN: Duration = Duration::from_secs(1);
 /// The longest request whose end counts as the time at which PD has granted its timestamp. It is
 /// above the default `pd.timeout`, or the timestamps of a slow PD would be too old to be cached.
 const PROMPT_GRANT_MAX: Duration = Duration::from_secs(5);
+/// The longest request whose duration is not added to the TTL of locks. PD's clock itself advances
+/// only every 50 ms.
+const QUICK_GRANT_MAX: Duration = Duration::from_millis(100);
 
 /// PD's timestamps (client-go: `oracle.Oracle`).
 pub(crate) struct TimestampSource {
@@ -33,6 +36,8 @@ pub(crate) struct TimestampSource {
     newest: AtomicU64,
     /// PD's clock minus the driver's when that timestamp was granted, in microseconds and wrapping.
     clock_offset: AtomicU64,
+    /// The `uncertainty` of `granted` in nanoseconds, to be read without the lock.
+    uncertainty: AtomicU64,
     call_options: Arc<CallOptions>,
     refreshes: Arc<Flights<(), ()>>,
     /// The start of the last refresh, in nanoseconds. It limits the rate of refreshes while they
@@ -47,6 +52,8 @@ pub(crate) struct TimestampSource {
 struct NewestGrant {
     ts: Timestamp,
     granted_at: Instant,
+    /// How long before `granted_at` the grant may have been.
+    uncertainty: Duration,
 }
 
 impl NewestGrant {
@@ -58,15 +65,23 @@ impl NewestGrant {
     /// time is the safe one.
     fn followed_by(self, grant: GrantedTimestamp, ended_at: Instant) -> Self {
         let GrantedTimestamp { ts, requested_at } = grant;
-        let granted_at = if ended_at.since(requested_at) <= PROMPT_GRANT_MAX {
-            ended_at
+        let took = ended_at.since(requested_at);
+        let (granted_at, uncertainty) = if took <= QUICK_GRANT_MAX {
+            (ended_at, Duration::ZERO)
+        } else if took <= PROMPT_GRANT_MAX {
+            (ended_at, took)
         } else if self.ts.is_zero() {
-            requested_at
+            (requested_at, Duration::ZERO)
         } else {
             let gap = Duration::from_millis(ts.physical_ms() - self.ts.physical_ms());
-            (self.granted_at + gap).clamp(requested_at, ended_at)
+            let granted_at = (self.granted_at + gap).clamp(requested_at, ended_at);
+            (granted_at, self.uncertainty)
         };
-        NewestGrant { ts, granted_at }
+        NewestGrant {
+            ts,
+            granted_at,
+            uncertainty,
+        }
     }
 }
 
@@ -80,6 +95,7 @@ impl TimestampSource {
             refresher: Arc::default(),
             newest: AtomicU64::new(0),
             clock_offset: AtomicU64::new(0),
+            uncertainty: AtomicU64::new(0),
             granted: Mutex::default(),
         }
     }
@@ -129,7 +145,13 @@ impl TimestampSource {
             return;
         }
         *granted = granted.followed_by(grant, ended_at);
-        let NewestGrant { ts, granted_at } = *granted;
+        let NewestGrant {
+            ts,
+            granted_at,
+            uncertainty,
+        } = *granted;
+        self.uncertainty
+            .store(uncertainty.as_nanos() as u64, Ordering::Relaxed);
         let offset = (ts.physical_ms() * 1_000).wrapping_sub(granted_at.as_nanos() / 1_000);
         // The offset is stored first: `age_of` reads it as soon as `newest` is not zero.
         self.clock_offset.store(offset, Ordering::Relaxed);
@@ -139,7 +161,7 @@ impl TimestampSource {
     /// A recent timestamp, for the age of locks. It lags, so a lock may be found expired late, but
     /// never early. (client-go: `GetLowResolutionTimestamp`)
     pub(crate) async fn low_resolution(&self, call: &mut Call<'_>) -> Result<Timestamp> {
-        let NewestGrant { ts, granted_at } = *self.granted.lock();
+        let NewestGrant { ts, granted_at, .. } = *self.granted.lock();
         let interval = call.config().oracle.low_resolution_interval;
         if !ts.is_zero() && call.now().since(granted_at) < interval {
             return Ok(ts);
@@ -228,10 +250,13 @@ impl TimestampSource {
     }
 
     /// The age of a transaction that began in this client at `began`. Its start timestamp may be
-    /// older.
+    /// older. In doubt, the result is too high: the TTL of a lock counts from the start timestamp,
+    /// and must not have passed when the lock is written.
     pub(crate) fn txn_age(&self, start_ts: Timestamp, began: Instant, now: Instant) -> Duration {
         let local_age = now.since(began);
-        match self.age_of(start_ts, now) {
+        let uncertainty = self.uncertainty.load(Ordering::Relaxed);
+        let latest = Instant::from_nanos(now.as_nanos().saturating_add(uncertainty));
+        match self.age_of(start_ts, latest) {
             Duration::MAX => local_age,
             age => age.max(local_age),
         }
@@ -289,24 +314,31 @@ mod tests {
         let previous = NewestGrant {
             ts: Timestamp::new(51_000, 0),
             granted_at: at(1_000),
+            uncertainty: Duration::from_millis(300),
         };
         // Each request begins at 2 s.
-        for (previous, physical_ms, ended_at, expected) in [
-            (previous, 52_100, 7_000, 7_000),
-            (previous, 52_100, 7_001, 2_100),
-            (previous, 59_000, 9_500, 9_000),
+        for (previous, physical_ms, ended_at, expected, uncertainty_ms) in [
+            (previous, 52_050, 2_100, 2_100, 0),
+            (previous, 52_050, 2_101, 2_101, 101),
+            (previous, 52_100, 7_000, 7_000, 5_000),
+            (previous, 52_100, 7_001, 2_100, 300),
+            (previous, 59_000, 9_500, 9_000, 300),
             // PD's clock has stood still, or has jumped.
-            (previous, 51_000, 9_500, 2_000),
-            (previous, 99_000, 9_500, 9_500),
-            (NewestGrant::default(), 52_100, 7_000, 7_000),
-            (NewestGrant::default(), 52_100, 9_500, 2_000),
+            (previous, 51_000, 9_500, 2_000, 300),
+            (previous, 99_000, 9_500, 9_500, 300),
+            (NewestGrant::default(), 52_100, 7_000, 7_000, 5_000),
+            (NewestGrant::default(), 52_100, 9_500, 2_000, 0),
         ] {
             let grant = GrantedTimestamp {
                 ts: Timestamp::new(physical_ms, 1),
                 requested_at: at(2_000),
             };
-            let granted_at = previous.followed_by(grant, at(ended_at)).granted_at;
-            assert_eq!(granted_at, at(expected), "{physical_ms} until {ended_at}");
+            let next = previous.followed_by(grant, at(ended_at));
+            assert_eq!(
+                (next.granted_at, next.uncertainty.as_millis()),
+                (at(expected), uncertainty_ms),
+                "{physical_ms} until {ended_at}"
+            );
         }
     }
 }

@@ -40,6 +40,41 @@ fn a_transaction_whose_begin_was_polled_late_notices_that_gc_has_passed_it() {
 }
 
 #[test]
+fn the_locks_of_a_transaction_whose_begin_was_polled_late_get_their_whole_ttl() {
+    let modes = [
+        crate::two_phase(),
+        TransactionOptions::pessimistic()
+            .one_pc(false)
+            .async_commit(false),
+        TransactionOptions::pipelined(),
+    ];
+    for options in modes {
+        // In the last case, the previous timestamp was polled late too.
+        for delays in [&[4][..], &[60], &[4, 60]] {
+            calm(&[]).run(async |sim| {
+                let client = client_with(&sim, |it| it.txn.lock_ttl = 3 * SECOND).await?;
+                let mut txn = client.begin_with(options.clone()).await?;
+                for &seconds in delays {
+                    let begun = begin(client.begin_with(options.clone())).await;
+                    sim.sleep(seconds * SECOND).await;
+                    txn = begun.await?;
+                }
+                fail(&sim, "Commit", Failure::Delay(SECOND));
+                txn.put("k", "1").await?;
+                txn.flush().await?;
+                let commit = run_for(&sim, SECOND / 2, txn.commit()).await;
+
+                let lock = client.locks().scan(..).into_vec().await?.remove(0);
+                let expires_ms = lock.held_by().physical_ms() + lock.ttl().as_millis() as u64;
+                let now_ms = sim.with_cluster(|_, now_ms| now_ms);
+                assert!(expires_ms >= now_ms + 2_000, "{delays:?} {options:?}");
+                Ok(commit.await.map(drop)?)
+            });
+        }
+    }
+}
+
+#[test]
 fn a_timestamp_that_was_polled_late_does_not_make_other_calls_read_old_data() {
     calm(&[]).run(async |sim| {
         let client = client_with(&sim, |_| {}).await?;
