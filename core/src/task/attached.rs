@@ -1,6 +1,7 @@
 //! Work of a call that goes on while the call's future is not polled.
 
 use std::future::{poll_fn, ready};
+use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
@@ -10,7 +11,7 @@ use futures_util::future::{AbortHandle, Abortable, BoxFuture, poll_immediate};
 
 use super::singleflight::Flight;
 use super::wait::AbortOnDrop;
-use crate::base::{Mutex, OnDrop, boxed, boxed_with};
+use crate::base::{Error, Mutex, OnDrop, Result, boxed, boxed_with};
 use crate::driver::Io;
 use crate::plant;
 
@@ -23,13 +24,22 @@ use crate::plant;
 /// In all other respects the work behaves as a part of this future. Its `Io` has the start time and
 /// the span of the call, and a panic reaches the caller.
 ///
+/// # Errors
+///
+/// Those of the work; [`Error::Closed`] if a closed driver has dropped the task. That drops the
+/// work too, since this future may never be polled to end it.
+///
 /// # Dropping the future
 ///
 /// Drops the work at once. If another thread is just polling the work, it is dropped after that
 /// poll.
-pub(crate) async fn attached<F>(io: &Io<'_>, work: impl FnOnce(Arc<Io<'static>>) -> F) -> F::Output
+pub(crate) async fn attached<T, F>(
+    io: &Io<'_>,
+    work: impl FnOnce(Arc<Io<'static>>) -> F,
+) -> Result<T>
 where
-    F: Future<Output: Send> + Send + 'static,
+    T: Send + 'static,
+    F: Future<Output = Result<T>> + Send + 'static,
 {
     let part = Arc::new(io.begin_part());
     let _end_part = OnDrop(|| io.end_part(&part));
@@ -40,41 +50,55 @@ where
     }
 }
 
+type Work<T> = BoxFuture<'static, Result<T>>;
+
 /// Lets a task poll `work`, and returns its output.
-async fn continue_in_task<T: Send + 'static>(io: &Io<'_>, work: BoxFuture<'static, T>) -> T {
+async fn continue_in_task<T: Send + 'static>(io: &Io<'_>, work: Work<T>) -> Result<T> {
     plant!(WaitInCaller => work.await);
+    let (abort, registration) = AbortHandle::new_pair();
+    let _abort = AbortOnDrop(abort);
     // Only this future owns the work. The mutex is never contended: the caller uses it only after
     // the task has ended.
     let work = Arc::new(Mutex::new(work));
-    let of_task = Arc::downgrade(&work);
-    let (abort, registration) = AbortHandle::new_pair();
-    let _abort = AbortOnDrop(abort);
+    let mut unfinished = UnfinishedWork(Arc::downgrade(&work));
     let task = Arc::<Flight<()>>::default();
     task.spawn(io, "attached", move |_| {
-        let polls = poll_fn(move |cx| poll_in_task(&of_task, cx));
+        let polls = poll_fn(move |cx| unfinished.poll(cx));
         Abortable::new(polls, registration).map(drop)
     });
 
-    // If a closed driver has dropped the task, the rest of the work runs here, and reports that.
-    _ = task.wait().await;
+    task.wait().await?;
     poll_fn(|cx| work.lock().poll_unpin(cx)).await
 }
 
-/// Polls the work. Once it has ended, replaces it with a future that ends in the same way.
-fn poll_in_task<T: Send + 'static>(
-    work: &Weak<Mutex<BoxFuture<'static, T>>>,
-    cx: &mut Context<'_>,
-) -> Poll<()> {
-    let Some(work) = work.upgrade() else {
-        return Poll::Ready(());
-    };
-    let mut work = work.lock();
-    *work = match catch_unwind(AssertUnwindSafe(|| work.poll_unpin(cx))) {
-        Ok(Poll::Pending) => return Poll::Pending,
-        Ok(Poll::Ready(output)) => boxed(ready(output)),
-        Err(panic) => boxed(async move { resume_unwind(panic) }),
-    };
-    Poll::Ready(())
+/// The task's reference to the work, until that has ended. Dropping it before then drops the work.
+struct UnfinishedWork<T: Send + 'static>(Weak<Mutex<Work<T>>>);
+
+impl<T: Send + 'static> UnfinishedWork<T> {
+    /// Polls the work. Once it has ended, replaces it with a future that ends in the same way.
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let Some(work) = self.0.upgrade() else {
+            return Poll::Ready(());
+        };
+        let mut work = work.lock();
+        *work = match catch_unwind(AssertUnwindSafe(|| work.poll_unpin(cx))) {
+            Ok(Poll::Pending) => return Poll::Pending,
+            Ok(Poll::Ready(output)) => boxed(ready(output)),
+            Err(panic) => boxed(async move { resume_unwind(panic) }),
+        };
+        self.0 = Weak::new();
+        Poll::Ready(())
+    }
+}
+
+impl<T: Send + 'static> Drop for UnfinishedWork<T> {
+    fn drop(&mut self) {
+        if let Some(work) = self.0.upgrade() {
+            let unfinished = mem::replace(&mut *work.lock(), boxed(ready(Err(Error::Closed))));
+            // Dropped without the lock: its destructors wake other calls.
+            drop(unfinished);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -102,7 +126,7 @@ mod tests {
     fn work_that_does_not_wait_needs_no_task() {
         let (test, driver) = driver();
         let io = Io::new(&driver, "caller");
-        assert_eq!(attached(&io, async |_| 7).now_or_never(), Some(7));
+        assert_eq!(attached(&io, async |_| Ok(7)).now_or_never(), Some(Ok(7)));
         assert!(test.take_tasks().is_empty());
     }
 
@@ -115,12 +139,12 @@ mod tests {
         let mut call = Box::pin(attached(&io, async move |_| {
             yield_now().await;
             drop(of_work);
-            7
+            Ok(7)
         }));
         assert_eq!(call.as_mut().now_or_never(), None);
         run_tasks(&test);
         assert_eq!(Arc::strong_count(&held), 1);
-        assert_eq!(call.now_or_never(), Some(7));
+        assert_eq!(call.now_or_never(), Some(Ok(7)));
     }
 
     #[test]
@@ -131,7 +155,7 @@ mod tests {
         let of_work = held.clone();
         let call = attached(&io, async move |_| {
             let _held = of_work;
-            pending::<()>().await;
+            pending::<Result<()>>().await
         });
         assert_eq!(call.now_or_never(), None);
         assert_eq!(Arc::strong_count(&held), 1);
@@ -139,13 +163,19 @@ mod tests {
     }
 
     #[test]
-    fn the_caller_ends_the_work_if_the_driver_drops_the_task() {
+    fn a_driver_that_drops_the_task_drops_the_work() {
         let (test, driver) = driver();
         let io = Io::new(&driver, "caller");
-        let mut call = Box::pin(attached(&io, |_| yield_now()));
+        let held = Arc::new(());
+        let of_work = held.clone();
+        let mut call = Box::pin(attached(&io, async move |_| {
+            let _held = of_work;
+            pending::<Result<()>>().await
+        }));
         assert_eq!(call.as_mut().now_or_never(), None);
         drop(test.take_tasks());
-        assert_eq!(call.now_or_never(), Some(()));
+        assert_eq!(Arc::strong_count(&held), 1);
+        assert_eq!(call.now_or_never(), Some(Err(Error::Closed)));
     }
 
     #[test]
@@ -156,7 +186,7 @@ mod tests {
             yield_now().await;
             resume_unwind(Box::new("of a hook"))
         }));
-        assert_eq!(call.as_mut().now_or_never(), None::<()>);
+        assert_eq!(call.as_mut().now_or_never(), None::<Result<()>>);
         run_tasks(&test);
         let panic = catch_unwind(AssertUnwindSafe(|| call.now_or_never())).unwrap_err();
         assert_eq!(panic.downcast_ref(), Some(&"of a hook"));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::{AbortHandle, Abortable};
 
 use crate::api::runtime::Runtime;
-use crate::base::{Error, Instant, Mutex, Result, Timestamp, Why};
+use crate::base::{Error, Instant, Mutex, OnDrop, Result, Timestamp, Why};
 use crate::driver::Io;
 use crate::pd::GcState;
 use crate::task::{QueuePermit, attached, sleep};
@@ -191,21 +191,26 @@ impl PendingBarrier {
     }
 
     /// Returns a slot from which the caller can take the barrier. The offer expires once another
-    /// request for the name waits, or the barrier is due for a renewal.
+    /// request for the name waits, the barrier is due for a renewal, or the driver is closed.
     fn offer(self, io: &Io<'_>) -> Arc<Mutex<Option<Self>>> {
         let renewal_at = self.renewal_at;
         let offer = Arc::new(Mutex::new(Some(self)));
         let of_task = Arc::downgrade(&offer);
+        let of_guard = of_task.clone();
+        // A guard, so that the offer also expires if a closed driver drops the task.
+        let expire = OnDrop(move || {
+            let expired = of_guard.upgrade().and_then(|offer| offer.lock().take());
+            drop(expired);
+        });
         io.spawn("set_gc_barrier", move |io| async move {
-            // A closed driver ends the sleep early. It renews no barrier, so the offer can stay.
+            let _expire = expire;
             while sleep(&io, OFFER_CHECK_INTERVAL, Why::Application)
                 .await
                 .is_ok()
                 && let Some(offer) = of_task.upgrade()
             {
-                let is_due = io.now() >= renewal_at;
-                let expired = offer.lock().take_if(|it| is_due || it.permit.has_waiters());
-                if expired.is_some() {
+                let has_waiters = |it: &Self| it.permit.has_waiters();
+                if io.now() >= renewal_at || offer.lock().as_ref().is_some_and(has_waiters) {
                     return;
                 }
             }

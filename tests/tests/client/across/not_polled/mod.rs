@@ -1,6 +1,7 @@
 //! A future that is kept, but not polled, blocks no other call for long.
 
 mod busy_keys;
+mod closed_driver;
 mod deadlines;
 mod late_polls;
 mod limits;
