@@ -76,7 +76,8 @@ impl SimState {
         }
     }
 
-    /// Removes old versions up to the safe point, but none that a running commit may need.
+    /// Removes old versions up to the safe point, or up to the start of the oldest running commit.
+    /// That limit applies to all keys, and stores refuse only the readers below it.
     ///
     /// After a lost response, a commit learns its outcome from its own records. It trusts their
     /// absence if a cached safe point is below its start, since real GC waits 100 s.
