@@ -59,7 +59,7 @@ use crate::pd::PdClient;
 pub(crate) use background::{Background, BackgroundTask, QueuedWrite};
 pub(crate) use causes::OVERDUE;
 pub(crate) use lock_waiters::LockWaiters;
-pub(crate) use oracle::TimestampSource;
+pub(crate) use oracle::{TimestampSource, TxnAge};
 use refresher::Refresher;
 pub(crate) use region_listing::RegionListing;
 pub(crate) use region_loader::{LookupKey, RangePart, RegionLoader};

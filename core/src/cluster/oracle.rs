@@ -23,10 +23,10 @@ const FAR_BACKOFF_MAX: Duration = Duration::from_millis(100);
 const EARLY_REFRESH_MIN: Duration = Duration::from_secs(1);
 /// The longest request whose end counts as the time at which PD has granted its timestamp. It is
 /// above the default `pd.timeout`, or the timestamps of a slow PD would be too old to be cached.
-const PROMPT_GRANT_MAX: Duration = Duration::from_secs(5);
-/// The longest request whose duration is not added to the TTL of locks. PD's clock itself advances
-/// only every 50 ms.
-const QUICK_GRANT_MAX: Duration = Duration::from_millis(100);
+const DATED_BY_END_MAX: Duration = Duration::from_secs(5);
+/// The longest request after which the time of the grant counts as exact. PD's clock itself
+/// advances only every 50 ms.
+const IGNORED_UNCERTAINTY_MAX: Duration = Duration::from_millis(100);
 
 /// PD's timestamps (client-go: `oracle.Oracle`).
 pub(crate) struct TimestampSource {
@@ -36,8 +36,6 @@ pub(crate) struct TimestampSource {
     newest: AtomicU64,
     /// PD's clock minus the driver's when that timestamp was granted, in microseconds and wrapping.
     clock_offset: AtomicU64,
-    /// The `uncertainty` of `granted` in nanoseconds, to be read without the lock.
-    uncertainty: AtomicU64,
     call_options: Arc<CallOptions>,
     refreshes: Arc<Flights<(), ()>>,
     /// The start of the last refresh, in nanoseconds. It limits the rate of refreshes while they
@@ -52,8 +50,24 @@ pub(crate) struct TimestampSource {
 struct NewestGrant {
     ts: Timestamp,
     granted_at: Instant,
-    /// How long before `granted_at` the grant may have been.
-    uncertainty: Duration,
+    /// `None` after a request of at most [`IGNORED_UNCERTAINTY_MAX`].
+    uncertainty: Option<GrantUncertainty>,
+}
+
+/// How far the true time of a grant may be from its estimate.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+struct GrantUncertainty {
+    earlier: Duration,
+    later: Duration,
+}
+
+/// The bounds of a transaction's age. They differ after a slow request for a timestamp.
+#[derive(Clone, Copy)]
+pub(crate) struct TxnAge {
+    /// For refusals, and for the safe window: a forced rollback relies on that window's length.
+    pub(crate) at_least: Duration,
+    /// For the TTL of a lock, which counts from the start timestamp.
+    pub(crate) at_most: Duration,
 }
 
 impl NewestGrant {
@@ -66,21 +80,28 @@ impl NewestGrant {
     fn followed_by(self, grant: GrantedTimestamp, ended_at: Instant) -> Self {
         let GrantedTimestamp { ts, requested_at } = grant;
         let took = ended_at.since(requested_at);
-        let (granted_at, uncertainty) = if took <= QUICK_GRANT_MAX {
-            (ended_at, Duration::ZERO)
-        } else if took <= PROMPT_GRANT_MAX {
+        if took <= IGNORED_UNCERTAINTY_MAX {
+            return NewestGrant {
+                ts,
+                granted_at: ended_at,
+                uncertainty: None,
+            };
+        }
+
+        let (granted_at, earlier) = if took <= DATED_BY_END_MAX {
             (ended_at, took)
         } else if self.ts.is_zero() {
             (requested_at, Duration::ZERO)
         } else {
             let gap = Duration::from_millis(ts.physical_ms() - self.ts.physical_ms());
             let granted_at = (self.granted_at + gap).clamp(requested_at, ended_at);
-            (granted_at, self.uncertainty)
+            (granted_at, self.uncertainty.unwrap_or_default().earlier)
         };
+        let later = ended_at.since(granted_at);
         NewestGrant {
             ts,
             granted_at,
-            uncertainty,
+            uncertainty: Some(GrantUncertainty { earlier, later }),
         }
     }
 }
@@ -95,7 +116,6 @@ impl TimestampSource {
             refresher: Arc::default(),
             newest: AtomicU64::new(0),
             clock_offset: AtomicU64::new(0),
-            uncertainty: AtomicU64::new(0),
             granted: Mutex::default(),
         }
     }
@@ -145,13 +165,7 @@ impl TimestampSource {
             return;
         }
         *granted = granted.followed_by(grant, ended_at);
-        let NewestGrant {
-            ts,
-            granted_at,
-            uncertainty,
-        } = *granted;
-        self.uncertainty
-            .store(uncertainty.as_nanos() as u64, Ordering::Relaxed);
+        let NewestGrant { ts, granted_at, .. } = *granted;
         let offset = (ts.physical_ms() * 1_000).wrapping_sub(granted_at.as_nanos() / 1_000);
         // The offset is stored first: `age_of` reads it as soon as `newest` is not zero.
         self.clock_offset.store(offset, Ordering::Relaxed);
@@ -245,20 +259,30 @@ impl TimestampSource {
             return Duration::MAX;
         }
         let offset = self.clock_offset.load(Ordering::Relaxed);
-        let pd_time = Duration::from_micros(offset.wrapping_add(now.as_nanos() / 1_000));
-        pd_time.saturating_sub(Duration::from_millis(version.physical_ms()))
+        let pd_micros = offset.wrapping_add(now.as_nanos() / 1_000);
+        Duration::from_micros(pd_micros.saturating_sub(version.physical_ms() * 1_000))
     }
 
     /// The age of a transaction that began in this client at `began`. Its start timestamp may be
-    /// older. In doubt, the result is too high: the TTL of a lock counts from the start timestamp,
-    /// and must not have passed when the lock is written.
-    pub(crate) fn txn_age(&self, start_ts: Timestamp, began: Instant, now: Instant) -> Duration {
+    /// older.
+    pub(crate) fn txn_age(&self, start_ts: Timestamp, began: Instant, now: Instant) -> TxnAge {
         let local_age = now.since(began);
-        let uncertainty = self.uncertainty.load(Ordering::Relaxed);
-        let latest = Instant::from_nanos(now.as_nanos().saturating_add(uncertainty));
-        match self.age_of(start_ts, latest) {
+        // The lock keeps the clock offset and its uncertainty consistent.
+        let granted = self.granted.lock();
+        let estimate = match self.age_of(start_ts, now) {
             Duration::MAX => local_age,
-            age => age.max(local_age),
+            age => age,
+        };
+        let Some(GrantUncertainty { earlier, later }) = granted.uncertainty else {
+            let age = estimate.max(local_age);
+            return TxnAge {
+                at_least: age,
+                at_most: age,
+            };
+        };
+        TxnAge {
+            at_least: estimate.saturating_sub(later).max(local_age),
+            at_most: (estimate + earlier).max(local_age),
         }
     }
 }
@@ -310,24 +334,31 @@ mod tests {
     #[test]
     fn the_end_of_a_slow_request_is_not_taken_for_the_time_of_its_grant() {
         let at = Instant::from_millis;
+        let uncertain = |earlier, later| {
+            Some(GrantUncertainty {
+                earlier: Duration::from_millis(earlier),
+                later: Duration::from_millis(later),
+            })
+        };
         // PD's clock is 50 s ahead of the driver's.
         let previous = NewestGrant {
             ts: Timestamp::new(51_000, 0),
             granted_at: at(1_000),
-            uncertainty: Duration::from_millis(300),
+            uncertainty: uncertain(300, 0),
         };
+        let none = NewestGrant::default();
         // Each request begins at 2 s.
-        for (previous, physical_ms, ended_at, expected, uncertainty_ms) in [
-            (previous, 52_050, 2_100, 2_100, 0),
-            (previous, 52_050, 2_101, 2_101, 101),
-            (previous, 52_100, 7_000, 7_000, 5_000),
-            (previous, 52_100, 7_001, 2_100, 300),
-            (previous, 59_000, 9_500, 9_000, 300),
+        for (previous, physical_ms, ended_at, granted_at, uncertainty) in [
+            (previous, 52_050, 2_100, 2_100, None),
+            (previous, 52_050, 2_101, 2_101, uncertain(101, 0)),
+            (previous, 52_100, 7_000, 7_000, uncertain(5_000, 0)),
+            (previous, 52_100, 7_001, 2_100, uncertain(300, 4_901)),
+            (previous, 59_000, 9_500, 9_000, uncertain(300, 500)),
             // PD's clock has stood still, or has jumped.
-            (previous, 51_000, 9_500, 2_000, 300),
-            (previous, 99_000, 9_500, 9_500, 300),
-            (NewestGrant::default(), 52_100, 7_000, 7_000, 5_000),
-            (NewestGrant::default(), 52_100, 9_500, 2_000, 0),
+            (previous, 51_000, 9_500, 2_000, uncertain(300, 7_500)),
+            (previous, 99_000, 9_500, 9_500, uncertain(300, 0)),
+            (none, 52_100, 7_000, 7_000, uncertain(5_000, 0)),
+            (none, 52_100, 9_500, 2_000, uncertain(0, 7_500)),
         ] {
             let grant = GrantedTimestamp {
                 ts: Timestamp::new(physical_ms, 1),
@@ -335,8 +366,8 @@ mod tests {
             };
             let next = previous.followed_by(grant, at(ended_at));
             assert_eq!(
-                (next.granted_at, next.uncertainty.as_millis()),
-                (at(expected), uncertainty_ms),
+                (next.granted_at, next.uncertainty),
+                (at(granted_at), uncertainty),
                 "{physical_ms} until {ended_at}"
             );
         }

@@ -9,6 +9,7 @@ use crate::backoff::budget;
 use crate::base::{Error, Feature, Instant, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::cluster::LookupKey;
+use crate::cluster::TxnAge;
 use crate::commit::mode::{AllowedModes, Exclusions};
 use crate::commit::mutation::Mutations;
 use crate::commit::prewrite::{PrewriteParams, check_age};
@@ -28,7 +29,7 @@ pub(super) struct PrewritePlan {
     pub(super) chosen_modes: AllowedModes,
     made_at: Instant,
     /// The age of the transaction at `made_at`.
-    txn_age: Duration,
+    txn_age: TxnAge,
 }
 
 /// The first heartbeat of a commit.
@@ -145,7 +146,11 @@ impl Committer {
             start_ts: self.start_ts,
             for_update_ts: input.for_update_ts,
             // TiKV counts a TTL from the start timestamp, so it includes the transaction's age.
-            lock_ttl_ms: lock_ttl_ms(input.mutations.size(), txn_age, call.config().txn.lock_ttl),
+            lock_ttl_ms: lock_ttl_ms(
+                input.mutations.size(),
+                txn_age.at_most,
+                call.config().txn.lock_ttl,
+            ),
             min_commit_ts,
             max_commit_ts: Timestamp::ZERO,
             assertion_level: input.assertion_level,
@@ -165,7 +170,7 @@ impl Committer {
     /// If the application rejects the bound, the plan falls back to two-phase commit, which checks
     /// the exact timestamp. Only a panic of the check is an error.
     fn allow_commit_by_prewrites(&self, plan: &mut PrewritePlan, window: Duration) -> Result<()> {
-        let limited = plan.params.with_safe_window(plan.txn_age, window);
+        let limited = plan.params.with_safe_window(plan.txn_age.at_least, window);
         match self.run_commit_check(limited.max_commit_ts) {
             Ok(()) => {
                 plan.params = limited;
@@ -184,7 +189,8 @@ impl Committer {
         let config = &call.config().txn;
         let is_flushed = self.input.flushed.is_some();
         let half_ttl = config.lock_ttl / 2;
-        let ttl_left = Duration::from_millis(plan.params.lock_ttl_ms).saturating_sub(plan.txn_age);
+        let ttl = Duration::from_millis(plan.params.lock_ttl_ms);
+        let ttl_left = ttl.saturating_sub(plan.txn_age.at_most);
         let delay = if is_flushed {
             Duration::ZERO
         } else if self.input.is_pessimistic() {

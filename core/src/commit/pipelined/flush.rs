@@ -103,7 +103,7 @@ impl BatchWork for Flush<'_> {
         let oracle = &self.cluster.oracle;
         let start_ts = self.start_ts;
         // The current age: a rewritten lock gets this TTL, even if heartbeats had extended it.
-        let age = oracle.txn_age(start_ts, self.began, self.io.now());
+        let age = oracle.txn_age(start_ts, self.began, self.io.now()).at_most;
         let mutation = |item: &usize| self.mutations.items()[*item].clone();
         kvrpcpb::FlushRequest {
             mutations: batch.items.iter().map(mutation).collect(),

@@ -291,7 +291,7 @@ impl Pipeline {
         let config = &call_options.config.txn;
         let oracle = &self.cluster.oracle;
         let age = oracle.txn_age(self.start_ts, self.began, flush_began);
-        check_age(age, config)?;
+        check_age(age.at_least, config)?;
 
         let assertion_level = *self.assertion_level.lock();
         let work = Flush {

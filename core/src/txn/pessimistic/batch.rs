@@ -268,7 +268,7 @@ impl BatchWork for Locking<'_> {
         // The TTL counts from the start timestamp, so it grows with each request.
         let oracle = &locks.cluster().oracle;
         let age = oracle.txn_age(locks.start_ts, locks.began, now);
-        let ttl = age + lock_call.call_options.config.txn.lock_ttl;
+        let ttl = age.at_most + lock_call.call_options.config.txn.lock_ttl;
 
         let buffer = locks.buffer.lock();
         let mutation = |item: &usize| lock_mutation(&wanted.keys[*item], options, &buffer);
