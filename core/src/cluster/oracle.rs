@@ -1,5 +1,6 @@
 //! Timestamps: new ones from PD, and estimates of PD's clock from the newest one.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -21,9 +22,10 @@ const FAR_RETRIES_MAX: u32 = 10;
 const FAR_BACKOFF_MAX: Duration = Duration::from_millis(100);
 /// The least age at which the low-resolution timestamp is refreshed before it expires.
 const EARLY_REFRESH_MIN: Duration = Duration::from_secs(1);
-/// The longest request whose end counts as the time at which PD has granted its timestamp. It is
-/// above the default `pd.timeout`, or the timestamps of a slow PD would be too old to be cached.
-const DATED_BY_END_MAX: Duration = Duration::from_secs(5);
+/// The longest request whose end counts as the time at which PD has granted its timestamp is
+/// `pd.timeout`, within these limits. With less, the timestamps of a slow PD would be too old to be
+/// cached. The upper limit is within the margins of the safe point check.
+const DATED_BY_END: RangeInclusive<Duration> = Duration::from_secs(5)..=Duration::from_secs(30);
 /// The longest request after which the time of the grant counts as exact. PD's clock itself
 /// advances only every 50 ms.
 const IGNORED_UNCERTAINTY_MAX: Duration = Duration::from_millis(100);
@@ -61,10 +63,10 @@ struct GrantUncertainty {
     later: Duration,
 }
 
-/// The bounds of a transaction's age. They differ after a slow request for a timestamp.
+/// The bounds of a transaction's age by PD's clock, as far as the newest timestamp shows it.
 #[derive(Clone, Copy)]
 pub(crate) struct TxnAge {
-    /// For refusals, and for the safe window: a forced rollback relies on that window's length.
+    /// For the safe window, since a forced rollback relies on its length.
     pub(crate) at_least: Duration,
     /// For the TTL of a lock, which counts from the start timestamp.
     pub(crate) at_most: Duration,
@@ -77,7 +79,7 @@ impl NewestGrant {
     /// time, all versions would seem younger than they are, and skip the check of the safe point.
     /// So after a slow request, the previous grant decides. If there is none, the earliest possible
     /// time is the safe one.
-    fn followed_by(self, grant: GrantedTimestamp, ended_at: Instant) -> Self {
+    fn followed_by(self, grant: GrantedTimestamp, ended_at: Instant, timeout: Duration) -> Self {
         let GrantedTimestamp { ts, requested_at } = grant;
         let took = ended_at.since(requested_at);
         if took <= IGNORED_UNCERTAINTY_MAX {
@@ -88,7 +90,8 @@ impl NewestGrant {
             };
         }
 
-        let (granted_at, earlier) = if took <= DATED_BY_END_MAX {
+        let dated_by_end_max = timeout.clamp(*DATED_BY_END.start(), *DATED_BY_END.end());
+        let (granted_at, earlier) = if took <= dated_by_end_max {
             (ended_at, took)
         } else if self.ts.is_zero() {
             (requested_at, Duration::ZERO)
@@ -164,7 +167,7 @@ impl TimestampSource {
         if grant.ts <= granted.ts {
             return;
         }
-        *granted = granted.followed_by(grant, ended_at);
+        *granted = granted.followed_by(grant, ended_at, self.call_options.config.pd.timeout);
         let NewestGrant { ts, granted_at, .. } = *granted;
         let offset = (ts.physical_ms() * 1_000).wrapping_sub(granted_at.as_nanos() / 1_000);
         // The offset is stored first: `age_of` reads it as soon as `newest` is not zero.
@@ -273,16 +276,14 @@ impl TimestampSource {
             Duration::MAX => local_age,
             age => age,
         };
-        let Some(GrantUncertainty { earlier, later }) = granted.uncertainty else {
-            let age = estimate.max(local_age);
-            return TxnAge {
-                at_least: age,
-                at_most: age,
-            };
+        let (lower, upper) = match granted.uncertainty {
+            None => (estimate, estimate),
+            Some(it) => (estimate.saturating_sub(it.later), estimate + it.earlier),
         };
         TxnAge {
-            at_least: estimate.saturating_sub(later).max(local_age),
-            at_most: (estimate + earlier).max(local_age),
+            // After an election, PD's clock can stand still while the local one runs.
+            at_least: local_age.clamp(lower, upper),
+            at_most: local_age.max(upper),
         }
     }
 }
@@ -364,7 +365,7 @@ mod tests {
                 ts: Timestamp::new(physical_ms, 1),
                 requested_at: at(2_000),
             };
-            let next = previous.followed_by(grant, at(ended_at));
+            let next = previous.followed_by(grant, at(ended_at), Duration::from_secs(3));
             assert_eq!(
                 (next.granted_at, next.uncertainty),
                 (at(granted_at), uncertainty),

@@ -1,6 +1,6 @@
 //! The client's view of its cluster: stores, regions, timestamps and resource groups.
 
-mod oracle;
+pub(crate) mod oracle;
 mod region_refresh;
 mod resource_control;
 mod safe_timestamps;

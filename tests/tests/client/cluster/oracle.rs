@@ -3,13 +3,16 @@
 
 use std::collections::BTreeSet;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{join, join_all, select_all};
-use tikv_core::{Error, Result, Timestamp, TransactionClient};
+use tikv_core::driver::Action;
+use tikv_core::{Error, ProtocolConfig, Result, Timestamp, TransactionClient};
 use tikv_mock::sim::Sim;
 use tikv_proto::kvrpcpb;
+use tikv_tests::kit::Wrapper;
 
 use crate::{Requests, SECOND, WAY, calm, client_with, leader_of};
 
@@ -284,6 +287,35 @@ fn a_timestamp_is_cached_for_the_low_resolution_interval() {
         assert_eq!(client.oracle().low_resolution().await?, first);
         sim.sleep(2 * SECOND).await;
         assert!(client.oracle().low_resolution().await? > first);
+        Ok(())
+    });
+}
+
+/// A client whose requests for timestamps wait for `delay` before PD serves them.
+pub(crate) async fn client_with_slow_pd(sim: &Sim, delay: Duration) -> Result<TransactionClient> {
+    let of_hook = sim.clone();
+    let driver = Wrapper::new(Arc::new(sim.driver())).on_start(move |inner, action, reply| {
+        let Action::Timestamp(request) = action else {
+            return inner.start(action, reply);
+        };
+        let (sim, inner, request) = (of_hook.clone(), inner.clone(), request.clone());
+        of_hook.spawn(async move {
+            sim.sleep(delay).await;
+            inner.start(Action::Timestamp(&request), reply);
+        });
+        Wrapper::HANDLED
+    });
+    let mut config = ProtocolConfig::default();
+    config.pd.timeout = SECOND * 60;
+    TransactionClient::connect_on(Arc::new(driver), sim.pd_endpoints(), config).await
+}
+
+#[test]
+fn the_timestamps_of_a_slow_pd_are_cached() {
+    calm(&[]).run(async |sim| {
+        let client = client_with_slow_pd(&sim, SECOND * 8).await?;
+        let granted = client.current_timestamp().await?;
+        assert_eq!(client.oracle().low_resolution().await?, granted);
         Ok(())
     });
 }

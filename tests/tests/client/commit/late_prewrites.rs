@@ -3,19 +3,18 @@
 //!
 //! That key is `z`. Its leader is on another store than the primary's, with its own `max_ts`.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join;
-use tikv_core::driver::Action;
 use tikv_core::wire::Command;
 use tikv_core::{
-    Error, Key, Outcome, ProtocolConfig, Result, Timestamp, TransactionClient, TransactionOptions,
+    Error, Key, Outcome, ProtocolConfig, Result, Timestamp, Transaction, TransactionOptions,
 };
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
-use tikv_tests::kit::{Requests, Wrapper};
+use tikv_tests::kit::Requests;
 
+use crate::cluster::oracle::client_with_slow_pd;
 use crate::{add_rule, calm, client_with, fail, fail_for_key};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -232,49 +231,49 @@ fn an_async_commit_that_a_late_prewrite_of_an_unlocked_key_can_complete_is_undet
     });
 }
 
-/// A client whose requests for timestamps wait for `delay` before PD serves them.
-async fn client_with_slow_pd(sim: &Sim, delay: Duration) -> Result<TransactionClient> {
-    let of_hook = sim.clone();
-    let driver = Wrapper::new(Arc::new(sim.driver())).on_start(move |inner, action, reply| {
-        let Action::Timestamp(request) = action else {
-            return inner.start(action, reply);
-        };
-        let (sim, inner, request) = (of_hook.clone(), inner.clone(), request.clone());
-        of_hook.spawn(async move {
-            sim.sleep(delay).await;
-            inner.start(Action::Timestamp(&request), reply);
-        });
-        Wrapper::HANDLED
-    });
-    let mut config = ProtocolConfig::default();
-    config.pd.timeout = SECOND * 20;
-    TransactionClient::connect_on(Arc::new(driver), sim.pd_endpoints(), config).await
+/// Commits in one phase, and checks that the safe window has its length by PD's clock. A forced
+/// rollback waits for one window, after which no late prewrite may commit.
+async fn commit_in_safe_window(sim: &Sim, txn: Transaction) -> Result<()> {
+    let requests = Requests::record(sim);
+    txn.commit().await?;
+
+    let Some(Command::Prewrite(prewrite)) = requests.take_at_stores().pop() else {
+        panic!("the last request is not the prewrite of a one-phase commit");
+    };
+    let now = sim.with_cluster(|cluster, now_ms| cluster.pd_mut().next_tso(now_ms));
+    let window = ProtocolConfig::default().txn.safe_window;
+    let limit_ms = Timestamp::from(now).physical_ms() + window.as_millis() as u64;
+    let max_ms = Timestamp::from(prewrite.max_commit_ts).physical_ms();
+    assert!(
+        (limit_ms - 100..=limit_ms).contains(&max_ms),
+        "{max_ms} for {limit_ms}"
+    );
+    Ok(())
 }
 
-/// A forced rollback waits for one safe window, after which no late prewrite may commit.
+#[test]
+fn a_clock_of_pd_that_stands_still_does_not_extend_the_safe_window() {
+    calm(&[]).run(async |sim| {
+        let client = client_with(&sim, |_| {}).await?;
+        // A new leader of PD begins ahead of its clock, and waits for that.
+        sim.with_cluster(|cluster, now_ms| cluster.pd_mut().jump_tso(now_ms + 3_000));
+        let txn = client.begin().await?;
+        txn.put("a", "v").await?;
+        sim.sleep(SECOND * 4).await;
+        Ok(commit_in_safe_window(&sim, txn).await?)
+    });
+}
+
 #[test]
 fn a_slow_pd_does_not_extend_the_safe_window() {
-    for delay in [SECOND * 8, SECOND * 3, SECOND / 3] {
+    for delay in [SECOND * 40, SECOND * 8, SECOND * 3, SECOND / 3] {
         for is_causal in [false, true] {
             calm(&[]).run(async |sim| {
                 let client = client_with_slow_pd(&sim, delay).await?;
                 let options = TransactionOptions::optimistic().causal_consistency(is_causal);
                 let txn = client.begin_with(options).await?;
                 txn.put("a", "v").await?;
-                let requests = Requests::record(&sim);
-                txn.commit().await?;
-
-                let window = ProtocolConfig::default().txn.safe_window;
-                let limit_ms = sim.with_cluster(|_, now_ms| now_ms) + window.as_millis() as u64;
-                let Some(Command::Prewrite(prewrite)) = requests.take_at_stores().pop() else {
-                    panic!("the last request is not the prewrite of a one-phase commit");
-                };
-                let max_ms = Timestamp::from(prewrite.max_commit_ts).physical_ms();
-                assert!(
-                    (limit_ms - 100..=limit_ms).contains(&max_ms),
-                    "{delay:?}, {is_causal}: {max_ms} for {limit_ms}"
-                );
-                Ok(())
+                Ok(commit_in_safe_window(&sim, txn).await?)
             });
         }
     }
