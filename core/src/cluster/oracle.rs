@@ -63,10 +63,11 @@ struct GrantUncertainty {
     later: Duration,
 }
 
-/// The bounds of a transaction's age by PD's clock, as far as the newest timestamp shows it.
+/// The bounds of a transaction's age, if PD's clock runs as fast as the driver's. They differ after
+/// a slow request for a timestamp.
 #[derive(Clone, Copy)]
 pub(crate) struct TxnAge {
-    /// For the safe window, since a forced rollback relies on its length.
+    /// For the safe window, and for the check of `txn.max_age`.
     pub(crate) at_least: Duration,
     /// For the TTL of a lock, which counts from the start timestamp.
     pub(crate) at_most: Duration,
@@ -281,8 +282,7 @@ impl TimestampSource {
             Some(it) => (estimate.saturating_sub(it.later), estimate + it.earlier),
         };
         TxnAge {
-            // After an election, PD's clock can stand still while the local one runs.
-            at_least: local_age.clamp(lower, upper),
+            at_least: local_age.max(lower),
             at_most: local_age.max(upper),
         }
     }

@@ -499,9 +499,7 @@ impl ResolveLocks {
     /// passes its start.
     ///
     /// A pessimistic transaction that is in an async commit gets `Config::txn.safe_window` (2 s) to
-    /// finish it. That option must be at least as long as in the transaction's own client. If
-    /// that client uses causal consistency and writes keys without a lock, it must be several
-    /// seconds longer: after an election of PD, that client can overestimate PD's time.
+    /// finish it. That option must be at least as long as in the transaction's own client.
     ///
     /// Prewrites of these transactions may still arrive. So before garbage is collected up to their
     /// start, wait for `Config::txn.safe_window`.

@@ -170,7 +170,9 @@ impl Committer {
     /// If the application rejects the bound, the plan falls back to two-phase commit, which checks
     /// the exact timestamp. Only a panic of the check is an error.
     fn allow_commit_by_prewrites(&self, plan: &mut PrewritePlan, window: Duration) -> Result<()> {
-        let limited = plan.params.with_safe_window(plan.txn_age.at_least, window);
+        let limited = plan
+            .params
+            .with_safe_window(self.age_for_safe_window(plan), window);
         match self.run_commit_check(limited.max_commit_ts) {
             Ok(()) => {
                 plan.params = limited;
@@ -182,6 +184,19 @@ impl Committer {
             Err(_) => plan.modes = AllowedModes::NONE,
         }
         Ok(())
+    }
+
+    /// The age of the transaction at which its safe window begins.
+    ///
+    /// If a rollback record may not stop a prewrite, a forced rollback waits for one window by PD's
+    /// clock instead. After an election, that clock stands still for seconds. So such a window begins
+    /// at a timestamp that PD has granted, and not at an estimate.
+    fn age_for_safe_window(&self, plan: &PrewritePlan) -> Duration {
+        if !self.input.ignores_rollbacks() {
+            return plan.txn_age.at_least;
+        }
+        let newest_ms = self.input.cluster.oracle.newest().physical_ms();
+        Duration::from_millis(newest_ms.saturating_sub(self.start_ts.physical_ms()))
     }
 
     /// Plans the first heartbeat, so that it is sent before the primary lock can expire.

@@ -231,8 +231,7 @@ fn an_async_commit_that_a_late_prewrite_of_an_unlocked_key_can_complete_is_undet
     });
 }
 
-/// Commits in one phase, and checks that the safe window has its length by PD's clock. A forced
-/// rollback waits for one window, after which no late prewrite may commit.
+/// Commits in one phase, and checks that the safe window has its length by PD's clock.
 async fn commit_in_safe_window(sim: &Sim, txn: Transaction) -> Result<()> {
     let requests = Requests::record(sim);
     txn.commit().await?;
@@ -252,16 +251,22 @@ async fn commit_in_safe_window(sim: &Sim, txn: Transaction) -> Result<()> {
 }
 
 #[test]
-fn a_clock_of_pd_that_stands_still_does_not_extend_the_safe_window() {
-    calm(&[]).run(async |sim| {
-        let client = client_with(&sim, |_| {}).await?;
-        // A new leader of PD begins ahead of its clock, and waits for that.
-        sim.with_cluster(|cluster, now_ms| cluster.pd_mut().jump_tso(now_ms + 3_000));
-        let txn = client.begin().await?;
-        txn.put("a", "v").await?;
-        sim.sleep(SECOND * 4).await;
-        Ok(commit_in_safe_window(&sim, txn).await?)
-    });
+fn a_clock_of_pd_that_stands_still_does_not_extend_the_safe_window_of_an_unlocked_key() {
+    for delay in [Duration::ZERO, SECOND] {
+        for is_causal in [false, true] {
+            calm(&[]).run(async |sim| {
+                let client = client_with_slow_pd(&sim, delay).await?;
+                // A new leader of PD begins ahead of its clock, and waits for that.
+                sim.with_cluster(|cluster, now_ms| cluster.pd_mut().jump_tso(now_ms + 10_000));
+                let options = TransactionOptions::pessimistic().causal_consistency(is_causal);
+                let txn = client.begin_with(options).await?;
+                txn.put("a", "v").await?;
+                txn.buffer().put(b"z", b"v")?;
+                sim.sleep(SECOND * 4).await;
+                Ok(commit_in_safe_window(&sim, txn).await?)
+            });
+        }
+    }
 }
 
 #[test]
