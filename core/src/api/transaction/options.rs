@@ -389,9 +389,10 @@ impl TransactionOptions {
     /// [`transact`](crate::TransactionClient::transact) retry.
     ///
     /// An async or one-phase commit gets its timestamp from TiKV. So `check` is called with the
-    /// latest possible one, which is [`safe_window`](crate::config::TxnConfig::safe_window) ahead
-    /// of PD's time. If it rejects that, the transaction uses two-phase commit, and `check` is
-    /// called again. (client-go: `SetSchemaLeaseChecker`, `SetCommitTSUpperBoundCheck`)
+    /// latest possible one, which is at most [`safe_window`](crate::config::TxnConfig::safe_window)
+    /// ahead of an estimate of PD's time. If it rejects that, the transaction uses two-phase
+    /// commit, and `check` is called again.
+    /// (client-go: `SetSchemaLeaseChecker`, `SetCommitTSUpperBoundCheck`)
     ///
     /// ```
     /// # use tikv_core::{Error, Timestamp, TransactionOptions};
