@@ -118,7 +118,9 @@ impl Sim {
         began: Instant,
         timeout: Duration,
     ) {
-        if self.pauses().explain(method, began + timeout, self.now()) {
+        let resumed_at = self.shared.lock().faults.resumed.get(&client).copied();
+        let noticed_at = (began + timeout).max(resumed_at.unwrap_or(began));
+        if self.pauses().explain(method, noticed_at, self.now()) {
             return;
         }
         let mut state = self.shared.lock();
