@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{join, join_all, select_all};
 use tikv_core::driver::Action;
-use tikv_core::{Error, ProtocolConfig, Result, Timestamp, TransactionClient};
+use tikv_core::{Error, ProtocolConfig, Result, Timestamp, TransactionClient, TransactionOptions};
 use tikv_mock::sim::Sim;
 use tikv_proto::kvrpcpb;
 use tikv_tests::kit::Wrapper;
@@ -292,7 +292,11 @@ fn a_timestamp_is_cached_for_the_low_resolution_interval() {
 }
 
 /// A client whose requests for timestamps wait for `delay` before PD serves them.
-pub(crate) async fn client_with_slow_pd(sim: &Sim, delay: Duration) -> Result<TransactionClient> {
+pub(crate) async fn client_with_slow_pd(
+    sim: &Sim,
+    delay: Duration,
+    change: impl FnOnce(&mut ProtocolConfig),
+) -> Result<TransactionClient> {
     let of_hook = sim.clone();
     let driver = Wrapper::new(Arc::new(sim.driver())).on_start(move |inner, action, reply| {
         let Action::Timestamp(request) = action else {
@@ -307,15 +311,29 @@ pub(crate) async fn client_with_slow_pd(sim: &Sim, delay: Duration) -> Result<Tr
     });
     let mut config = ProtocolConfig::default();
     config.pd.timeout = SECOND * 60;
+    change(&mut config);
     TransactionClient::connect_on(Arc::new(driver), sim.pd_endpoints(), config).await
 }
 
 #[test]
 fn the_timestamps_of_a_slow_pd_are_cached() {
     calm(&[]).run(async |sim| {
-        let client = client_with_slow_pd(&sim, SECOND * 8).await?;
+        let client = client_with_slow_pd(&sim, SECOND * 8, |_| {}).await?;
         let granted = client.current_timestamp().await?;
         assert_eq!(client.oracle().low_resolution().await?, granted);
         Ok(())
+    });
+}
+
+#[test]
+fn the_wait_for_a_first_timestamp_does_not_count_towards_max_age() {
+    calm(&[]).run(async |sim| {
+        let change = |config: &mut ProtocolConfig| config.txn.max_age = SECOND * 20;
+        let client = client_with_slow_pd(&sim, SECOND * 40, change).await?;
+        // This commit gets no timestamp, so it checks an estimate of its age.
+        let options = TransactionOptions::optimistic().causal_consistency(true);
+        let txn = client.begin_with(options).await?;
+        txn.put("k", "v").await?;
+        Ok(txn.commit().await.map(drop)?)
     });
 }

@@ -255,7 +255,7 @@ fn a_clock_of_pd_that_stands_still_does_not_extend_the_safe_window_of_an_unlocke
     for delay in [Duration::ZERO, SECOND] {
         for is_causal in [false, true] {
             calm(&[]).run(async |sim| {
-                let client = client_with_slow_pd(&sim, delay).await?;
+                let client = client_with_slow_pd(&sim, delay, |_| {}).await?;
                 // A new leader of PD begins ahead of its clock, and waits for that.
                 sim.with_cluster(|cluster, now_ms| cluster.pd_mut().jump_tso(now_ms + 10_000));
                 let options = TransactionOptions::pessimistic().causal_consistency(is_causal);
@@ -274,7 +274,7 @@ fn a_slow_pd_does_not_extend_the_safe_window() {
     for delay in [SECOND * 40, SECOND * 8, SECOND * 3, SECOND / 3] {
         for is_causal in [false, true] {
             calm(&[]).run(async |sim| {
-                let client = client_with_slow_pd(&sim, delay).await?;
+                let client = client_with_slow_pd(&sim, delay, |_| {}).await?;
                 let options = TransactionOptions::optimistic().causal_consistency(is_causal);
                 let txn = client.begin_with(options).await?;
                 txn.put("a", "v").await?;
