@@ -177,3 +177,33 @@ fn requests_for_the_same_barrier_end() {
 fn starts_of_feeds_end() {
     end_beside_each_other(&[Call::Watch]);
 }
+
+/// Closes the driver while a commit waits for a lock call that follows `prepare`.
+fn commit_behind_a_lock_call(
+    prepare: impl AsyncFnOnce(&Transaction) -> Result<()>,
+    expected: Result<()>,
+) {
+    data_centre().run(async |sim| {
+        let shared = Shared::new(&sim).await?;
+        let txn = &shared.pessimistic;
+        prepare(txn).await?;
+        let _put = begin(txn.put("a", "1")).await;
+        let commit = begin(txn.clone().commit()).await;
+        shared.driver.close();
+        assert_eq!(promptly(&sim, commit).await.map(drop), expected);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_commit_without_writes_or_locks_succeeds() {
+    commit_behind_a_lock_call(async |_| Ok(()), Ok(()));
+}
+
+#[test]
+fn a_commit_with_a_write_or_a_lock_fails() {
+    let closed = || Err(Error::Closed);
+    commit_behind_a_lock_call(async |txn| txn.put("b", "1").await, closed());
+    commit_behind_a_lock_call(async |txn| txn.lock_keys(["b"]).await.map(drop), closed());
+    commit_behind_a_lock_call(async |txn| txn.buffer().put(b"b", b"1"), closed());
+}
