@@ -61,6 +61,9 @@ struct NewestGrant {
 struct GrantUncertainty {
     earlier: Duration,
     later: Duration,
+    /// Whether the estimate goes back to the start of the client's first request. It is then right
+    /// after a late poll, but too early if PD was slow.
+    is_guess: bool,
 }
 
 /// The bounds of a transaction's age, if PD's clock runs as fast as the driver's. They differ after
@@ -92,20 +95,23 @@ impl NewestGrant {
         }
 
         let dated_by_end_max = timeout.clamp(*DATED_BY_END.start(), *DATED_BY_END.end());
-        let (granted_at, earlier) = if took <= dated_by_end_max {
-            (ended_at, took)
+        let mut uncertainty = GrantUncertainty::default();
+        let granted_at = if took <= dated_by_end_max {
+            uncertainty.earlier = took;
+            ended_at
         } else if self.ts.is_zero() {
-            (requested_at, Duration::ZERO)
+            uncertainty.is_guess = true;
+            requested_at
         } else {
+            uncertainty = self.uncertainty.unwrap_or_default();
             let gap = Duration::from_millis(ts.physical_ms() - self.ts.physical_ms());
-            let granted_at = (self.granted_at + gap).clamp(requested_at, ended_at);
-            (granted_at, self.uncertainty.unwrap_or_default().earlier)
+            (self.granted_at + gap).clamp(requested_at, ended_at)
         };
-        let later = ended_at.since(granted_at);
+        uncertainty.later = ended_at.since(granted_at);
         NewestGrant {
             ts,
             granted_at,
-            uncertainty: Some(GrantUncertainty { earlier, later }),
+            uncertainty: Some(uncertainty),
         }
     }
 }
@@ -267,6 +273,21 @@ impl TimestampSource {
         Duration::from_micros(pd_micros.saturating_sub(version.physical_ms() * 1_000))
     }
 
+    /// An estimate of PD's clock for stale reads, or `None` before the first timestamp. After a
+    /// guess it is the lower bound, so that a read is not younger than requested.
+    pub(crate) fn reached_time(&self, now: Instant) -> Option<Timestamp> {
+        // The lock keeps the clock offset and its uncertainty consistent.
+        let granted = self.granted.lock();
+        if granted.ts.is_zero() {
+            return None;
+        }
+        let mut estimate = self.age_of(Timestamp::ZERO, now);
+        if let Some(uncertainty) = granted.uncertainty.filter(|it| it.is_guess) {
+            estimate = estimate.saturating_sub(uncertainty.later);
+        }
+        Some(Timestamp::new(estimate.as_millis() as u64, 0))
+    }
+
     /// The age of a transaction that began in this client at `began`. Its start timestamp may be
     /// older.
     pub(crate) fn txn_age(&self, start_ts: Timestamp, began: Instant, now: Instant) -> TxnAge {
@@ -339,6 +360,14 @@ mod tests {
             Some(GrantUncertainty {
                 earlier: Duration::from_millis(earlier),
                 later: Duration::from_millis(later),
+                is_guess: false,
+            })
+        };
+        let guessed = |later| {
+            Some(GrantUncertainty {
+                earlier: Duration::ZERO,
+                later: Duration::from_millis(later),
+                is_guess: true,
             })
         };
         // PD's clock is 50 s ahead of the driver's.
@@ -346,6 +375,10 @@ mod tests {
             ts: Timestamp::new(51_000, 0),
             granted_at: at(1_000),
             uncertainty: uncertain(300, 0),
+        };
+        let first = NewestGrant {
+            uncertainty: guessed(900),
+            ..previous
         };
         let none = NewestGrant::default();
         // Each request begins at 2 s.
@@ -359,7 +392,9 @@ mod tests {
             (previous, 51_000, 9_500, 2_000, uncertain(300, 7_500)),
             (previous, 99_000, 9_500, 9_500, uncertain(300, 0)),
             (none, 52_100, 7_000, 7_000, uncertain(5_000, 0)),
-            (none, 52_100, 9_500, 2_000, uncertain(0, 7_500)),
+            (none, 52_100, 9_500, 2_000, guessed(7_500)),
+            (first, 52_100, 7_000, 7_000, uncertain(5_000, 0)),
+            (first, 52_100, 7_001, 2_100, guessed(4_901)),
         ] {
             let grant = GrantedTimestamp {
                 ts: Timestamp::new(physical_ms, 1),

@@ -8,7 +8,6 @@ use crate::base::{BackoffKind, Error, Instant, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::driver::Io;
-use crate::txn::lock::ttl::millis;
 use crate::txn::lock::verdict::LockCaller;
 use crate::txn::lock::{TxnLock, locked};
 use crate::txn::resolver::{LockResolver, Resolved};
@@ -76,8 +75,7 @@ impl ReadServices {
     ) -> Result<Timestamp> {
         let oracle = &self.cluster.oracle;
         self.on_stale_read(call);
-        if !oracle.newest().is_zero() {
-            let now = Timestamp::new(millis(oracle.age_of(Timestamp::ZERO, call.now())), 0);
+        if let Some(now) = oracle.reached_time(call.now()) {
             let estimate = before(now, age)?;
             // After a leader change, PD's clock may stand still for seconds.
             if oracle.has_reached(estimate) {

@@ -337,3 +337,22 @@ fn the_wait_for_a_first_timestamp_does_not_count_towards_max_age() {
         Ok(txn.commit().await.map(drop)?)
     });
 }
+
+#[test]
+fn a_stale_snapshot_is_not_too_young_after_slow_timestamps() {
+    for (delay, count) in [(8, 1), (40, 1), (40, 2)] {
+        calm(&[]).run(async move |sim| {
+            let client = client_with_slow_pd(&sim, SECOND * delay, |_| {}).await?;
+            for _ in 0..count {
+                client.current_timestamp().await?;
+            }
+            let stale = client.stale_snapshot(SECOND * 60).await?;
+            let age_ms = granted_elsewhere(&sim).physical_ms() - stale.timestamp().physical_ms();
+            assert!(
+                age_ms.abs_diff(60_000) <= 100,
+                "{age_ms} ms after {count} timestamps that took {delay} s"
+            );
+            Ok(())
+        });
+    }
+}
