@@ -23,7 +23,7 @@ use crate::cluster::Background;
 use crate::dispatch::ClientHandle;
 use crate::driver::{FeedMeasure, Io, Measure};
 use crate::feed::{ChangeBatch, FeedLimits, FeedLookups, FeedMachine, FeedScope, SharedFeed};
-use crate::task::{AbortOnDrop, attached};
+use crate::task::{AbortOnDrop, OnClose, attached};
 
 const DEFAULT_MAX_BYTES: usize = 256 << 20;
 /// The memory for the changes of one commit timestamp, unless the application has set a limit.
@@ -264,7 +264,7 @@ impl WatchRange {
         let lookups = FeedLookups::new(handle, services.clone(), scope.clone(), feeds);
         let lookups = Arc::new(lookups);
         // The lookups take slots that the client's other feeds need.
-        let starting = attached(call.io(), |io| {
+        let starting = attached(call.io(), OnClose::Drop, |io| {
             let lookups = lookups.clone();
             let options = handle.call_options.clone();
             async move {

@@ -15,6 +15,16 @@ use crate::base::{Error, Mutex, OnDrop, Result, boxed, boxed_with};
 use crate::driver::Io;
 use crate::plant;
 
+/// What happens to attached work whose task a closed driver drops.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnClose {
+    /// The work is dropped too, since its caller may never be polled to end it.
+    Drop,
+    /// The caller polls the work again, so it can succeed if it needs no server. This is only for
+    /// work that others wait for with a timer: a closed driver ends those waits.
+    Resume,
+}
+
 /// Runs a part of the call of `io` that takes or holds something for which other calls wait.
 ///
 /// The work begins in the caller's poll, so calls keep their order. If it has to wait, a task polls
@@ -26,8 +36,7 @@ use crate::plant;
 ///
 /// # Errors
 ///
-/// Those of the work; [`Error::Closed`] if a closed driver has dropped the task. That drops the
-/// work too, since this future may never be polled to end it.
+/// Those of the work; [`Error::Closed`] if it was [dropped](OnClose::Drop) with its task.
 ///
 /// # Dropping the future
 ///
@@ -35,6 +44,7 @@ use crate::plant;
 /// poll.
 pub(crate) async fn attached<T, F>(
     io: &Io<'_>,
+    on_close: OnClose,
     work: impl FnOnce(Arc<Io<'static>>) -> F,
 ) -> Result<T>
 where
@@ -46,38 +56,51 @@ where
     let mut work = boxed_with(|| work(part.clone()));
     match poll_immediate(&mut work).await {
         Some(output) => output,
-        None => boxed(continue_in_task(io, work)).await,
+        None => boxed(continue_in_task(io, on_close, work)).await,
     }
 }
 
 type Work<T> = BoxFuture<'static, Result<T>>;
 
 /// Lets a task poll `work`, and returns its output.
-async fn continue_in_task<T: Send + 'static>(io: &Io<'_>, work: Work<T>) -> Result<T> {
+async fn continue_in_task<T: Send + 'static>(
+    io: &Io<'_>,
+    on_close: OnClose,
+    work: Work<T>,
+) -> Result<T> {
     plant!(WaitInCaller => work.await);
     let (abort, registration) = AbortHandle::new_pair();
     let _abort = AbortOnDrop(abort);
     // Only this future owns the work. The mutex is never contended: the caller uses it only after
     // the task has ended.
     let work = Arc::new(Mutex::new(work));
-    let mut unfinished = UnfinishedWork(Arc::downgrade(&work));
+    let mut unfinished = UnfinishedWork {
+        work: Arc::downgrade(&work),
+        on_close,
+    };
     let task = Arc::<Flight<()>>::default();
     task.spawn(io, "attached", move |_| {
         let polls = poll_fn(move |cx| unfinished.poll(cx));
         Abortable::new(polls, registration).map(drop)
     });
 
-    task.wait().await?;
+    let ended = task.wait().await;
+    if on_close == OnClose::Drop {
+        ended?;
+    }
     poll_fn(|cx| work.lock().poll_unpin(cx)).await
 }
 
-/// The task's reference to the work, until that has ended. Dropping it before then drops the work.
-struct UnfinishedWork<T: Send + 'static>(Weak<Mutex<Work<T>>>);
+/// The task's reference to the work, until that has ended.
+struct UnfinishedWork<T: Send + 'static> {
+    work: Weak<Mutex<Work<T>>>,
+    on_close: OnClose,
+}
 
 impl<T: Send + 'static> UnfinishedWork<T> {
     /// Polls the work. Once it has ended, replaces it with a future that ends in the same way.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let Some(work) = self.0.upgrade() else {
+        let Some(work) = self.work.upgrade() else {
             return Poll::Ready(());
         };
         let mut work = work.lock();
@@ -86,14 +109,16 @@ impl<T: Send + 'static> UnfinishedWork<T> {
             Ok(Poll::Ready(output)) => boxed(ready(output)),
             Err(panic) => boxed(async move { resume_unwind(panic) }),
         };
-        self.0 = Weak::new();
+        self.work = Weak::new();
         Poll::Ready(())
     }
 }
 
 impl<T: Send + 'static> Drop for UnfinishedWork<T> {
     fn drop(&mut self) {
-        if let Some(work) = self.0.upgrade() {
+        if self.on_close == OnClose::Drop
+            && let Some(work) = self.work.upgrade()
+        {
             let unfinished = mem::replace(&mut *work.lock(), boxed(ready(Err(Error::Closed))));
             // Dropped without the lock: its destructors wake other calls.
             drop(unfinished);
@@ -126,7 +151,10 @@ mod tests {
     fn work_that_does_not_wait_needs_no_task() {
         let (test, driver) = driver();
         let io = Io::new(&driver, "caller");
-        assert_eq!(attached(&io, async |_| Ok(7)).now_or_never(), Some(Ok(7)));
+        assert_eq!(
+            attached(&io, OnClose::Drop, async |_| Ok(7)).now_or_never(),
+            Some(Ok(7))
+        );
         assert!(test.take_tasks().is_empty());
     }
 
@@ -136,7 +164,7 @@ mod tests {
         let io = Io::new(&driver, "caller");
         let held = Arc::new(());
         let of_work = held.clone();
-        let mut call = Box::pin(attached(&io, async move |_| {
+        let mut call = Box::pin(attached(&io, OnClose::Drop, async move |_| {
             yield_now().await;
             drop(of_work);
             Ok(7)
@@ -153,7 +181,7 @@ mod tests {
         let io = Io::new(&driver, "caller");
         let held = Arc::new(());
         let of_work = held.clone();
-        let call = attached(&io, async move |_| {
+        let call = attached(&io, OnClose::Drop, async move |_| {
             let _held = of_work;
             pending::<Result<()>>().await
         });
@@ -168,7 +196,7 @@ mod tests {
         let io = Io::new(&driver, "caller");
         let held = Arc::new(());
         let of_work = held.clone();
-        let mut call = Box::pin(attached(&io, async move |_| {
+        let mut call = Box::pin(attached(&io, OnClose::Drop, async move |_| {
             let _held = of_work;
             pending::<Result<()>>().await
         }));
@@ -179,10 +207,23 @@ mod tests {
     }
 
     #[test]
+    fn the_caller_can_resume_the_work_of_a_dropped_task() {
+        let (test, driver) = driver();
+        let io = Io::new(&driver, "caller");
+        let mut call = Box::pin(attached(&io, OnClose::Resume, async |_| {
+            yield_now().await;
+            Ok(7)
+        }));
+        assert_eq!(call.as_mut().now_or_never(), None);
+        drop(test.take_tasks());
+        assert_eq!(call.now_or_never(), Some(Ok(7)));
+    }
+
+    #[test]
     fn a_panic_in_the_task_reaches_the_caller() {
         let (test, driver) = driver();
         let io = Io::new(&driver, "caller");
-        let mut call = Box::pin(attached(&io, async |_| {
+        let mut call = Box::pin(attached(&io, OnClose::Drop, async |_| {
             yield_now().await;
             resume_unwind(Box::new("of a hook"))
         }));

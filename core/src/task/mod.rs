@@ -28,7 +28,7 @@ pub(crate) mod singleflight;
 mod until_woken;
 pub(crate) mod wait;
 
-pub(crate) use attached::attached;
+pub(crate) use attached::{OnClose, attached};
 pub(crate) use byte_limit::{ByteLimit, BytePermit};
 pub(crate) use concurrent::{Unordered, join_all, try_join_all, unordered};
 pub(crate) use key_queue::{KeyQueues, QueuePermit};

@@ -10,7 +10,7 @@ use crate::api::runtime::Runtime;
 use crate::base::{Error, Instant, Mutex, OnDrop, Result, Timestamp, Why};
 use crate::driver::Io;
 use crate::pd::GcState;
-use crate::task::{QueuePermit, attached, sleep};
+use crate::task::{OnClose, QueuePermit, attached, sleep};
 use crate::telemetry::event::Event;
 use crate::txn::gc::Collector;
 use crate::txn::gc::barriers::renewal_interval;
@@ -87,7 +87,10 @@ impl Barrier {
     ) -> Result<Self> {
         let (permit, renewal_at) = loop {
             let pending = PendingBarrier::set(gc.clone(), name.to_owned(), at, ttl);
-            let offer = attached(io, async move |io| pending.await.map(|it| it.offer(&io))).await?;
+            let offer = attached(io, OnClose::Drop, async move |io| {
+                pending.await.map(|it| it.offer(&io))
+            })
+            .await?;
             // The offer has expired if this future was not polled for a while.
             let pending = offer.lock().take();
             if let Some(pending) = pending {

@@ -10,7 +10,7 @@ use super::call::txn_call;
 use crate::base::{Error, Key, Result, boxed};
 use crate::call::CallOptions;
 use crate::driver::Io;
-use crate::task::attached;
+use crate::task::{OnClose, attached};
 use crate::txn::pessimistic::TxnLocks;
 
 /// A statement of a pessimistic transaction with fair locking, from [`Transaction::fair_locking`].
@@ -152,7 +152,10 @@ fn end_attempt<'a, F: Future<Output = Result<()>> + Send + 'static>(
 ) -> BoxFuture<'a, Result<()>> {
     boxed(txn_call!(txn, "fair_locking", |call| {
         txn.check_open()?;
-        attached(call.io, |io| work(io, call.options.clone())).await
+        attached(call.io, OnClose::Resume, |io| {
+            work(io, call.options.clone())
+        })
+        .await
     }))
 }
 

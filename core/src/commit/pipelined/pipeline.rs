@@ -29,7 +29,7 @@ use crate::driver::Io;
 use crate::driver::awaited_tasks::AwaitedTasks;
 use crate::plant;
 use crate::routing::CachedRegion;
-use crate::task::{KeyQueues, QueuePermit, attached, until};
+use crate::task::{KeyQueues, OnClose, QueuePermit, attached, until};
 use crate::telemetry::metrics::Measure;
 use crate::txn::buffer::MemBuffer;
 use crate::txn::key_error::check_key_error;
@@ -187,7 +187,7 @@ impl Pipeline {
         self.flushes.await_until(deadline);
         let began = io.now();
         // Later flushes and the rollback wait until the permit is dropped.
-        let wait = attached(io, async move |io| {
+        let wait = attached(io, OnClose::Drop, async move |io| {
             until(&io, deadline, Why::Flush, permit.wait()).await
         });
         let ended = wait.await;

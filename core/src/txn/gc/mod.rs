@@ -34,7 +34,7 @@ use crate::dispatch::{
 };
 use crate::pd::{Advanced, GcAdvance, GcState};
 use crate::plant;
-use crate::task::attached;
+use crate::task::{OnClose, attached};
 use crate::telemetry::event::Event;
 
 /// The time after which every client knows of a new safe point (client-go:
@@ -252,7 +252,7 @@ impl Collector {
     pub(crate) async fn advance(&self, target: Timestamp) -> Result<Advanced> {
         let io = self.handle.begin_step("advance_txn_safe_point")?;
         let handle = self.handle.clone();
-        let advancing = attached(&io, async move |io| {
+        let advancing = attached(&io, OnClose::Drop, async move |io| {
             let mut call = Call::new(&io, &handle.call_options, budget::TSO_MS);
             // Closing the client waits for this.
             let running = Arc::new(handle.cluster.background.enter());

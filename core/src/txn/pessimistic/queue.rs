@@ -2,7 +2,8 @@
 //! its keys.
 //!
 //! A call waits in a task, as [`attached`](crate::task::attached) work, so that it leaves the queue
-//! even if its future is not polled.
+//! even if its future is not polled. The wait for a permit always has a timer, so a closed driver
+//! ends it.
 //!
 //! A dropped lock call keeps its permit. If its store does not respond, a later call in the queue
 //! stops it. The stopped call fails like one that has timed out: its keys are rolled back at once,

@@ -17,7 +17,7 @@ use crate::base::{Error, Feature, Instant, Key, Mutex, Result, boxed, sorted_key
 use crate::call::{Call, CallOptions, LateRequests};
 use crate::dispatch::SentItems;
 use crate::driver::Io;
-use crate::task::{Detached, attached, detached};
+use crate::task::{Detached, OnClose, attached, detached};
 use crate::telemetry::metrics::TxnMeasure;
 
 /// The plan of a call that holds its permit.
@@ -175,7 +175,7 @@ impl TxnLocks {
             io.expect_wait(true);
             queued.start(io, permit).await
         } else {
-            boxed(attached(io, async move |io| {
+            boxed(attached(io, OnClose::Resume, async move |io| {
                 queued.wait_and_start(&io, permit).await
             }))
             .await

@@ -51,7 +51,7 @@ use crate::dispatch::{
 };
 use crate::driver::{Endpoint, Io};
 use crate::routing::{CachedRegion, RegionError, RegionVerId, in_order};
-use crate::task::{Unordered, attached};
+use crate::task::{OnClose, Unordered, attached};
 use crate::wire::{Command, Response};
 
 /// The response to a [`Request`](crate::Request), with its origin (client-go: `ResponseExt`,
@@ -257,7 +257,9 @@ impl Sender {
     ) -> BoxFuture<'static, Result<T>> {
         let driver = self.handle.driver.clone();
         let label = self.label;
-        boxed(async move { attached(&Io::unmeasured(&driver, label), |_| step).await })
+        boxed(
+            async move { attached(&Io::unmeasured(&driver, label), OnClose::Drop, |_| step).await },
+        )
     }
 
     /// Sends the request to each region of its ranges.

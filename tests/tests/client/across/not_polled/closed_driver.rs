@@ -179,10 +179,8 @@ fn starts_of_feeds_end() {
 }
 
 /// Closes the driver while a commit waits for a lock call that follows `prepare`.
-fn commit_behind_a_lock_call(
-    prepare: impl AsyncFnOnce(&Transaction) -> Result<()>,
-    expected: Result<()>,
-) {
+fn commit_behind_a_lock_call(prepare: impl AsyncFnOnce(&Transaction) -> Result<()>) -> Result<()> {
+    let mut ended = None;
     data_centre().run(async |sim| {
         let shared = Shared::new(&sim).await?;
         let txn = &shared.pessimistic;
@@ -190,20 +188,63 @@ fn commit_behind_a_lock_call(
         let _put = begin(txn.put("a", "1")).await;
         let commit = begin(txn.clone().commit()).await;
         shared.driver.close();
-        assert_eq!(promptly(&sim, commit).await.map(drop), expected);
+        ended = Some(promptly(&sim, commit).await);
         Ok(())
     });
+    ended.expect("the commit has ended").map(drop)
 }
 
 #[test]
 fn a_commit_without_writes_or_locks_succeeds() {
-    commit_behind_a_lock_call(async |_| Ok(()), Ok(()));
+    assert_eq!(commit_behind_a_lock_call(async |_| Ok(())), Ok(()));
+    let filtered = commit_behind_a_lock_call(async |txn| {
+        txn.set_write_filter(|_, _, _| false)?;
+        txn.buffer().put(b"b", b"1")
+    });
+    assert_eq!(filtered, Ok(()));
 }
 
 #[test]
 fn a_commit_with_a_write_or_a_lock_fails() {
-    let closed = || Err(Error::Closed);
-    commit_behind_a_lock_call(async |txn| txn.put("b", "1").await, closed());
-    commit_behind_a_lock_call(async |txn| txn.lock_keys(["b"]).await.map(drop), closed());
-    commit_behind_a_lock_call(async |txn| txn.buffer().put(b"b", b"1"), closed());
+    let write = commit_behind_a_lock_call(async |txn| txn.put("b", "1").await);
+    let lock = commit_behind_a_lock_call(async |txn| txn.lock_keys(["b"]).await.map(drop));
+    let unlocked_write = commit_behind_a_lock_call(async |txn| txn.buffer().put(b"b", b"1"));
+    assert_eq!(write, Err(Error::Closed));
+    assert_eq!(lock, Err(Error::Closed));
+    // The dropped lock call has chosen a primary that it has not locked.
+    assert!(matches!(unlocked_write, Err(Error::Protocol { .. })));
+}
+
+#[test]
+fn a_statement_is_finished_behind_its_lock_call() {
+    data_centre().run(async |sim| {
+        let shared = Shared::new(&sim).await?;
+        let txn = &shared.pessimistic;
+        let statement = txn.fair_locking()?;
+        let _put = begin(txn.put("a", "1")).await;
+        let finish = begin(statement.finish()).await;
+        shared.driver.close();
+        Ok(promptly(&sim, finish).await?)
+    });
+}
+
+#[test]
+fn a_refused_commit_keeps_its_error_during_its_rollback() {
+    for closed_after in (0..20).map(|step| Duration::from_micros(100 * step)) {
+        data_centre().run(async |sim| {
+            let shared = Shared::new(&sim).await?;
+            let txn = &shared.pessimistic;
+            let _statement = txn.fair_locking()?;
+            txn.lock_keys(["a"]).await?;
+            let commit = begin(txn.clone().commit()).await;
+            sim.sleep(closed_after).await;
+            shared.driver.close();
+            let refused = promptly(&sim, commit).await;
+            assert!(
+                matches!(refused, Err(Error::InvalidArgument { .. })),
+                "{refused:?} after {closed_after:?}"
+            );
+            Ok(())
+        });
+    }
 }
