@@ -61,9 +61,9 @@ struct NewestGrant {
 struct GrantUncertainty {
     earlier: Duration,
     later: Duration,
-    /// Whether the estimate goes back to the start of the client's first request. It is then right
-    /// after a late poll, but too early if PD was slow.
-    is_guess: bool,
+    /// The part of `later` that comes from the client's first request. No earlier grant shows
+    /// whether PD was slow then, or the call was polled late.
+    later_by_first: Duration,
 }
 
 /// The bounds of a transaction's age, if PD's clock runs as fast as the driver's. They differ after
@@ -100,7 +100,7 @@ impl NewestGrant {
             uncertainty.earlier = took;
             ended_at
         } else if self.ts.is_zero() {
-            uncertainty.is_guess = true;
+            uncertainty.later_by_first = took;
             requested_at
         } else {
             uncertainty = self.uncertainty.unwrap_or_default();
@@ -108,6 +108,7 @@ impl NewestGrant {
             (self.granted_at + gap).clamp(requested_at, ended_at)
         };
         uncertainty.later = ended_at.since(granted_at);
+        uncertainty.later_by_first = uncertainty.later_by_first.min(uncertainty.later);
         NewestGrant {
             ts,
             granted_at,
@@ -273,19 +274,16 @@ impl TimestampSource {
         Duration::from_micros(pd_micros.saturating_sub(version.physical_ms() * 1_000))
     }
 
-    /// An estimate of PD's clock for stale reads, or `None` before the first timestamp. After a
-    /// guess it is the lower bound, so that a read is not younger than requested.
-    pub(crate) fn reached_time(&self, now: Instant) -> Option<Timestamp> {
+    /// As [`age_of`](Self::age_of), for uses in which too high an age does harm: it assumes that PD
+    /// was slow to grant the client's first timestamp. `None` before that timestamp.
+    pub(crate) fn min_age_of(&self, version: Timestamp, now: Instant) -> Option<Duration> {
         // The lock keeps the clock offset and its uncertainty consistent.
         let granted = self.granted.lock();
         if granted.ts.is_zero() {
             return None;
         }
-        let mut estimate = self.age_of(Timestamp::ZERO, now);
-        if let Some(uncertainty) = granted.uncertainty.filter(|it| it.is_guess) {
-            estimate = estimate.saturating_sub(uncertainty.later);
-        }
-        Some(Timestamp::new(estimate.as_millis() as u64, 0))
+        let excess = granted.uncertainty.unwrap_or_default().later_by_first;
+        Some(self.age_of(version, now).saturating_sub(excess))
     }
 
     /// The age of a transaction that began in this client at `began`. Its start timestamp may be
@@ -360,14 +358,14 @@ mod tests {
             Some(GrantUncertainty {
                 earlier: Duration::from_millis(earlier),
                 later: Duration::from_millis(later),
-                is_guess: false,
+                later_by_first: Duration::ZERO,
             })
         };
-        let guessed = |later| {
+        let after_first = |later, later_by_first| {
             Some(GrantUncertainty {
                 earlier: Duration::ZERO,
                 later: Duration::from_millis(later),
-                is_guess: true,
+                later_by_first: Duration::from_millis(later_by_first),
             })
         };
         // PD's clock is 50 s ahead of the driver's.
@@ -377,7 +375,7 @@ mod tests {
             uncertainty: uncertain(300, 0),
         };
         let first = NewestGrant {
-            uncertainty: guessed(900),
+            uncertainty: after_first(900, 900),
             ..previous
         };
         let none = NewestGrant::default();
@@ -392,9 +390,10 @@ mod tests {
             (previous, 51_000, 9_500, 2_000, uncertain(300, 7_500)),
             (previous, 99_000, 9_500, 9_500, uncertain(300, 0)),
             (none, 52_100, 7_000, 7_000, uncertain(5_000, 0)),
-            (none, 52_100, 9_500, 2_000, guessed(7_500)),
+            (none, 52_100, 9_500, 2_000, after_first(7_500, 7_500)),
             (first, 52_100, 7_000, 7_000, uncertain(5_000, 0)),
-            (first, 52_100, 7_001, 2_100, guessed(4_901)),
+            (first, 52_100, 7_001, 2_100, after_first(4_901, 900)),
+            (first, 59_000, 9_500, 9_000, after_first(500, 500)),
         ] {
             let grant = GrantedTimestamp {
                 ts: Timestamp::new(physical_ms, 1),

@@ -110,10 +110,8 @@ impl Committer {
         let for_update_ts = self.input.for_update_ts;
         if !self.input.needs_timestamp() {
             self.input.safe_point_check().verify(call).await?;
-            // Only PD's clock counts here, as for a commit that gets a timestamp.
-            let now = call.now();
-            let age = oracle.txn_age(self.start_ts, now, now);
-            check_age(age.at_least, &call.config().txn)?;
+            let age = oracle.min_age_of(self.start_ts, call.now());
+            check_age(age.unwrap_or_default(), &call.config().txn)?;
             // `for_update_ts` may be a calculated commit timestamp. One above that is the next
             // spaced timestamp, at which a transaction may have begun: see `rollback_records`.
             return Ok(if for_update_ts > self.start_ts {

@@ -8,6 +8,7 @@ use crate::base::{BackoffKind, Error, Instant, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::driver::Io;
+use crate::txn::lock::ttl::millis;
 use crate::txn::lock::verdict::LockCaller;
 use crate::txn::lock::{TxnLock, locked};
 use crate::txn::resolver::{LockResolver, Resolved};
@@ -75,7 +76,8 @@ impl ReadServices {
     ) -> Result<Timestamp> {
         let oracle = &self.cluster.oracle;
         self.on_stale_read(call);
-        if let Some(now) = oracle.reached_time(call.now()) {
+        if let Some(pd_time) = oracle.min_age_of(Timestamp::ZERO, call.now()) {
+            let now = Timestamp::new(millis(pd_time), 0);
             let estimate = before(now, age)?;
             // After a leader change, PD's clock may stand still for seconds.
             if oracle.has_reached(estimate) {

@@ -1,6 +1,6 @@
 //! The time at which a future is polled is not taken for the time of its response.
 
-use tikv_core::ReplicaRead;
+use tikv_core::{ReplicaRead, TransactionClient};
 use tikv_tests::searches::contention::data_centre;
 
 use super::*;
@@ -133,6 +133,53 @@ fn a_barrier_that_was_polled_late_is_renewed_in_time() {
         barrier.leave();
         let ttl = gc.status().await?.barriers[0].ttl;
         assert!(ttl >= Some(599 * SECOND), "{ttl:?}");
+        Ok(())
+    });
+}
+
+/// Fetches a timestamp, and polls the call only after `delay`.
+async fn fetch_timestamp_late(
+    sim: &Sim,
+    client: &TransactionClient,
+    delay: Duration,
+) -> Result<()> {
+    let call = begin(client.current_timestamp()).await;
+    sim.sleep(delay).await;
+    call.await.map(drop)
+}
+
+#[test]
+fn only_a_late_first_timestamp_makes_a_stale_snapshot_older() {
+    for (first_delay, expected_age) in [(ms(50), 400 * SECOND), (8 * SECOND, 408 * SECOND)] {
+        calm(&[]).run(async move |sim| {
+            let client = client_with(&sim, |_| {}).await?;
+            let other = client_with(&sim, |_| {}).await?;
+            fetch_timestamp_late(&sim, &client, first_delay).await?;
+            fetch_timestamp_late(&sim, &client, 300 * SECOND).await?;
+            // A younger snapshot would need a new timestamp.
+            let stale = client.stale_snapshot(400 * SECOND).await?;
+            let now = other.current_timestamp().await?;
+            let age = ms(now.physical_ms() - stale.timestamp().physical_ms());
+            assert!(age.abs_diff(expected_age) <= ms(150), "{age:?}");
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_late_timestamp_does_not_hide_the_age_of_a_transaction() {
+    calm(&[]).run(async |sim| {
+        let client = client_with(&sim, |config| config.txn.max_age = 20 * SECOND).await?;
+        // This commit gets no timestamp, so it checks an estimate of its age.
+        let options = TransactionOptions::optimistic().causal_consistency(true);
+        let txn = client.begin_with(options).await?;
+        txn.put("k", "v").await?;
+        fetch_timestamp_late(&sim, &client, 100 * SECOND).await?;
+        let committed = txn.commit().await;
+        assert!(
+            matches!(committed, Err(Error::TransactionTooOld { .. })),
+            "{committed:?}"
+        );
         Ok(())
     });
 }
