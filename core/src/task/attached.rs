@@ -20,8 +20,9 @@ use crate::plant;
 pub(crate) enum OnClose {
     /// The work is dropped too, since its caller may never be polled to end it.
     Drop,
-    /// The caller polls the work again, so it can succeed if it needs no server. This is only for
-    /// work that others wait for with a timer: a closed driver ends those waits.
+    /// The caller polls the work again, so it can succeed if it needs no server. A closed driver
+    /// completes the work's pending actions. This is only for work that others wait for with a
+    /// timer, since the close also ends those waits.
     Resume,
 }
 

@@ -99,6 +99,15 @@ pub(crate) enum WaitReason {
 }
 
 impl WaitReason {
+    /// Whether closing the client completes the action. The application's sleeps go on.
+    fn ends_at_close(self) -> bool {
+        match self {
+            WaitReason::Frozen => false,
+            WaitReason::Time { why, .. } => why != Why::Application,
+            _ => true,
+        }
+    }
+
     /// The reply of a closed driver.
     fn closed(self) -> Reply {
         let closed = TransportError::Closed { sent: true };
@@ -220,10 +229,12 @@ impl RunningOperations {
         Some((pending.reply, pending.seat))
     }
 
-    /// Completes all pending calls of a client, as a closed driver does.
+    /// Completes the pending actions of a client, as a closed driver does. That includes those of
+    /// its tasks, since a call can take over their work.
     pub(crate) fn close(&mut self, client: ClientId) -> Vec<(Responder, Reply)> {
-        let is_closed =
-            |(_, pending): &(u64, Pending)| pending.client == client && pending.kind == Kind::Call;
+        let is_closed = |(_, pending): &(u64, Pending)| {
+            pending.client == client && pending.reason.ends_at_close()
+        };
         let pending = std::mem::take(&mut self.pending).into_iter();
         let (closed, open): (BTreeMap<_, _>, _) = pending.partition(is_closed);
         self.pending = open;

@@ -17,6 +17,8 @@ enum Call {
     Lock,
     /// A lock call that first asks PD whether its timestamp has been reached.
     LockAt,
+    /// A statement that ends its attempt, and gets a timestamp for the next one.
+    Retry,
     PessimisticCommit,
     PessimisticRollback,
     Flush,
@@ -67,6 +69,7 @@ impl Shared {
                 let lock = self.pessimistic.lock_keys(["b"]).for_update_ts(self.now);
                 lock.await.map(drop)
             }
+            Call::Retry => self.pessimistic.fair_locking()?.retry().await,
             Call::PessimisticCommit => self.pessimistic.clone().commit().await.map(drop),
             Call::PessimisticRollback => self.pessimistic.clone().rollback().await,
             Call::Flush => {
@@ -134,14 +137,37 @@ fn end_beside_each_other(calls: &[Call]) {
     }
 }
 
+const PESSIMISTIC_CALLS: [Call; 5] = [
+    Call::Lock,
+    Call::LockAt,
+    Call::Retry,
+    Call::PessimisticCommit,
+    Call::PessimisticRollback,
+];
+
 #[test]
 fn calls_of_a_pessimistic_transaction_end() {
-    end_beside_each_other(&[
-        Call::Lock,
-        Call::LockAt,
-        Call::PessimisticCommit,
-        Call::PessimisticRollback,
-    ]);
+    end_beside_each_other(&PESSIMISTIC_CALLS);
+}
+
+/// The caller takes over from the task, also while a request of that task is in flight.
+#[test]
+fn calls_that_have_waited_for_a_lock_call_end() {
+    for call in PESSIMISTIC_CALLS {
+        for closed_after in (0..20).map(|step| Duration::from_micros(100 * step)) {
+            data_centre().run(async move |sim| {
+                let shared = Shared::new(&sim).await?;
+                let _lock = begin(shared.run(Call::Lock)).await;
+                let close = async {
+                    sim.sleep(closed_after).await;
+                    shared.driver.close();
+                };
+                let ended = sim.within(SECOND, join(shared.run(call), close)).await;
+                assert!(ended.is_some(), "{call:?}, closed after {closed_after:?}");
+                Ok(())
+            });
+        }
+    }
 }
 
 #[test]
@@ -211,8 +237,7 @@ fn a_commit_with_a_write_or_a_lock_fails() {
     let unlocked_write = commit_behind_a_lock_call(async |txn| txn.buffer().put(b"b", b"1"));
     assert_eq!(write, Err(Error::Closed));
     assert_eq!(lock, Err(Error::Closed));
-    // The dropped lock call has chosen a primary that it has not locked.
-    assert!(matches!(unlocked_write, Err(Error::Protocol { .. })));
+    assert!(unlocked_write.is_err_and(|error| !error.is_undetermined()));
 }
 
 #[test]
