@@ -273,8 +273,8 @@ impl TransactionClient {
     /// stale reads are less than 20 s apart, the client refreshes that timestamp and the GC safe
     /// point in the background (client-go: `GetStaleTimestamp`, `SetIsStalenessReadOnly`). The time
     /// since that timestamp is measured locally, so the first snapshots after this machine was
-    /// suspended can be older than `age`. So can those after a call that fetched a timestamp was
-    /// polled late.
+    /// suspended can be older than `age`. A snapshot can also be older if a call that fetched a
+    /// timestamp was polled late.
     ///
     /// Choose an `age` a few seconds above TiKV's `resolved-ts.advance-ts-interval`, which is 20 s
     /// by default. A replica may lack the data of a younger snapshot, and the leader then serves

@@ -341,7 +341,8 @@ pub struct TxnConfig {
     /// Default 24 h (client-go: `MaxPipelinedTxnTTL`).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub max_pipelined_lock_ttl: Duration,
-    /// The age at which a transaction may no longer commit writes. Default 24 h.
+    /// The age at which a transaction may no longer commit writes. Default 24 h. With causal
+    /// consistency, the wait for the client's first timestamp may not count.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub max_age: Duration,
     /// The maximum size of one key and its value in a transaction, in bytes. Default 6 MiB, below
