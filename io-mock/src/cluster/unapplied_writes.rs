@@ -44,6 +44,16 @@ impl ClusterState {
         }
     }
 
+    /// The keys and commit timestamps of the write records that are not applied yet.
+    pub(crate) fn pending_records(&self) -> impl Iterator<Item = (&Key, u64)> {
+        let writes = self.regions.iter().flat_map(|it| &it.unapplied_writes);
+        let changes = writes.flat_map(|write| &write.changes.list);
+        changes.filter_map(|change| match change {
+            Modify::PutWrite(key, commit_ts, _) => Some((key, *commit_ts)),
+            _ => None,
+        })
+    }
+
     /// Proposes changes, and applies them unless that is paused.
     pub(super) fn propose(
         &mut self,

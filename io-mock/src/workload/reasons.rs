@@ -81,11 +81,14 @@ impl FailedCall<'_> {
         }
     }
 
-    /// Whether a key has got a write record, of any kind, at a matching commit timestamp.
+    /// Whether a key has got a write record, of any kind, at a matching commit timestamp. A
+    /// one-phase commit can be acknowledged before its records are applied.
     fn has_record(&self, key: &Key, matches: impl Fn(u64) -> bool) -> bool {
         self.sim.with_cluster(|cluster, _| {
-            let mut writes = cluster.applied_writes().iter().rev();
-            writes.any(|write| matches(write.commit_ts) && write.key.decode().ends_with(key))
+            let applied = cluster.applied_writes().iter().rev();
+            let applied = applied.map(|write| (&write.key, write.commit_ts));
+            let mut records = cluster.pending_records().chain(applied);
+            records.any(|(stored, commit_ts)| matches(commit_ts) && stored.decode().ends_with(key))
         })
     }
 

@@ -368,7 +368,36 @@ impl Watcher {
             self.sim.log(|| format!("{} fails: {error}", self.name()));
             return Ok(());
         }
+        if self.is_barrier_refused(error) {
+            self.sim.log(|| format!("{} fails: {error}", self.name()));
+            self.resume_at = None;
+            return Ok(());
+        }
         self.on_error(error, self.resume_at)
+    }
+
+    /// Whether PD 8.5 has refused the barrier as below the service safe point `gc_worker`. That is
+    /// above the safe point if the barriers were set under a leader of `master`: PD 8.5 then
+    /// creates `gc_worker` at the lowest one.
+    fn is_barrier_refused(&self, error: &Error) -> bool {
+        let Error::SnapshotTooOld {
+            start_ts,
+            safe_point,
+        } = error
+        else {
+            return false;
+        };
+        let Some(barrier) = &self.barrier else {
+            return false;
+        };
+        let gc_worker = self
+            .sim
+            .with_cluster(|cluster, _| cluster.pd().gc().gc_worker_safe_point());
+        barrier
+            .held_until
+            .is_none_or(|until| until <= self.sim.now())
+            && gc_worker == Some(safe_point.as_u64())
+            && safe_point > start_ts
     }
 
     /// Checks an error that both the start of a feed and the feed can have.
