@@ -6,6 +6,8 @@
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
+use tikv_core::driver::Instant;
+
 use super::context::Sim;
 use super::pauses::Pauses;
 use super::rng::SimRng;
@@ -79,6 +81,12 @@ impl Sim {
         }
         self.sleep(time).await;
         self.pauses().resumed_at = Some(self.now());
+    }
+
+    /// The time since `began`, or since the end of the last pause if that is later.
+    pub(crate) fn time_since_pause(&self, began: Instant) -> Duration {
+        let resumed_at = self.pauses().resumed_at;
+        self.now().since(began.max(resumed_at.unwrap_or(began)))
     }
 
     /// Awaits a call, or [keeps](Self::keep) it at one of its awaits if the fault happens. Returns

@@ -165,7 +165,7 @@ async fn meet(
         Err(error) if admin.may_be_fault(error) => return ended,
         _ => false,
     };
-    let took = sim.now() - began;
+    let took = sim.time_since_pause(began);
     let is_late = sim.is_fault_free() && took > wait + sim.message_time_max() * MESSAGES_MAX;
     admin.require(is_right && !is_late, || {
         format!("a write with `{name}` may wait for {wait:?}, and gave {ended:?} after {took:?}")

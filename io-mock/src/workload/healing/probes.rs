@@ -189,9 +189,10 @@ impl Run<'_> {
                 call!(caller, txn.lock_keys([primary])).await?;
                 let sharing = caller.given(Given::SharedLocks);
                 let lock = txn.lock_keys([&self.first]).shared().return_values();
-                let locked = call!(sharing, lock.into_future()).await?;
+                let locked = call!(sharing, lock.into_future()).await;
+                // Also after a refusal, since the other client's probe locks the same primary next.
                 call!(caller, txn.rollback()).await?;
-                text(locked.into_value(&self.first))
+                text(locked?.into_value(&self.first))
             }
             Probe::GcStatus => {
                 let status = call!(caller, gc.status()).await?;
