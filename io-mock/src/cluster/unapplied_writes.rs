@@ -45,6 +45,7 @@ impl ClusterState {
     }
 
     /// The keys and commit timestamps of the write records that are not applied yet.
+    #[cfg(any(test, feature = "workloads"))]
     pub(crate) fn pending_records(&self) -> impl Iterator<Item = (&Key, u64)> {
         let writes = self.regions.iter().flat_map(|it| &it.unapplied_writes);
         let changes = writes.flat_map(|write| &write.changes.list);
