@@ -145,7 +145,12 @@ impl FeedLookups {
                 cluster.stores.probe(call.io(), &store).await;
             }
             Preparation::Split(region) => {
-                split_and_scatter(cluster, call, &RAW_BOUNDS, None, None).await?;
+                let mut call = call.split();
+                while let Err(error) =
+                    split_and_scatter(cluster, &call, &RAW_BOUNDS, None, None).await
+                {
+                    back_off_if_refused(&mut call, error).await?;
+                }
                 call.io().report(&Event::FeedSplitRegion { region });
             }
             Preparation::SplitForLock {
@@ -224,13 +229,11 @@ impl FeedLookups {
                 Err(error) => Err(error),
             };
             let leader = match result {
-                // Other calls fail at once during a flashback, and at `stores.max_in_flight`. A
-                // feed waits for the end of both.
-                Err(error @ (Error::Region(_) | Error::TooManyRequests { .. })) => {
-                    call.back_off(BackoffKind::RegionScheduling, error).await?;
+                Ok(leader) => leader,
+                Err(error) => {
+                    back_off_if_refused(&mut call, error).await?;
                     continue;
                 }
-                result => result?,
             };
             // The leader's store may have joined since the feed began.
             let stores = &self.handle.cluster.stores;
@@ -327,6 +330,17 @@ impl FeedLookups {
             }
         }
         Ok(())
+    }
+}
+
+/// Backs off before a request is repeated, or returns its error. Other calls fail at once during a
+/// flashback, and at `stores.max_in_flight`. A feed waits for the end of both.
+async fn back_off_if_refused(call: &mut Call<'_>, error: Error) -> Result<()> {
+    match error {
+        Error::Region(_) | Error::TooManyRequests { .. } => {
+            call.back_off(BackoffKind::RegionScheduling, error).await
+        }
+        _ => Err(error),
     }
 }
 

@@ -4,11 +4,13 @@ use tikv_core::driver::Event;
 use tikv_core::error::Feature;
 use tikv_core::wire::Command;
 use tikv_core::{Error, ErrorKind, KeyRange, TransactionClient, TransactionOptions};
+use tikv_mock::cluster::inject::InjectedError;
 use tikv_mock::cluster::pd::tso::service::TsoService;
 use tikv_mock::sim::Sim;
 use tikv_proto::cdcpb::event::row::OpType;
 use tikv_proto::cdcpb::event::{self, Entries, LogType, Row};
 use tikv_proto::cdcpb::{self, ChangeDataEvent};
+use tikv_proto::errorpb;
 use tikv_proto::keyspacepb::KeyspaceState;
 
 use super::{MINUTE, Observer, SECOND, next_error, until, write};
@@ -80,6 +82,30 @@ fn write_r_keys(sim: &Sim, client: &TransactionClient) {
             let _ = write(&client, &[("room", &index.to_string())]).await;
             runtime.sleep(SECOND / 10).await;
         }
+    });
+}
+
+#[test]
+fn a_feed_repeats_its_split_after_a_flashback() {
+    calm(&[]).run(async |sim| {
+        let (observer, client) = Observer::connect(&sim, None).await?;
+        let region = sim.with_cluster(|cluster, _| {
+            cluster.inject_region_error(InjectedError {
+                command: Some("SplitRegion"),
+                ..InjectedError::once(errorpb::Error {
+                    flashback_in_progress: Some(Default::default()),
+                    ..Default::default()
+                })
+            });
+            region_of(cluster, "stock")
+        });
+        write_r_keys(&sim, &client);
+        let mut feed = client.watch(KeyRange::prefix("stock/")).await?;
+        let last = write(&client, &[("stock/7", "1")]).await?;
+        sim.sleep(5 * SECOND).await;
+        assert_eq!(until(&mut feed, last).await?, "stock/7=1");
+        assert_eq!(observer.events(), [Event::FeedSplitRegion { region }]);
+        Ok(())
     });
 }
 
