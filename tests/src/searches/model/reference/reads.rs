@@ -23,6 +23,8 @@ pub(super) struct Cursor {
     /// The keys that other transactions were committing during a call. A locking scan may try to
     /// lock them.
     pub(super) inserted: BTreeSet<Key>,
+    /// Whether the request of a dropped call may have failed at a lock. The next call reports that.
+    may_have_met_lock: bool,
     has_failed: bool,
 }
 
@@ -45,6 +47,7 @@ impl Cursor {
             left,
             since: None,
             inserted: BTreeSet::new(),
+            may_have_met_lock: false,
             has_failed: false,
         }
     }
@@ -341,7 +344,15 @@ impl Model<'_> {
                 }
             }
         }
+        cx.may(scan.may_have_met_lock, Locked);
         let result = cx.wait();
+        let is_written = |key: &Key| {
+            self.holders(*key, None)
+                .any(|it| it.1.kind == LockKind::Written)
+        };
+        let may_meet_lock = view.opts.error_at_lock() == Locked && scan.rest.iter().any(is_written);
+        scan.may_have_met_lock =
+            result == Err(Dropped) && (scan.may_have_met_lock || may_meet_lock);
         let is_final = !matches!(result, Ok(()) | Err(Locked | DeadlineExceeded));
         scan.has_failed |= how == Take::Stream && is_final;
         result?;
