@@ -117,6 +117,11 @@ zones-go:
 differential seeds="0..48":
     TIKV_PEERS_SEEDS={{ seeds }} .ci/peers --nocapture
 
+# Small concurrent programs in every interleaving, on tikv-client 0.4 and the compatibility layer: all, or the sample of a seed
+[group('other clients and projects')]
+programs cases="all":
+    TIKV_PROGRAMS={{ cases }} cargo test --locked --profile search --manifest-path tests/peers/Cargo.toml --test programs -- --nocapture
+
 # The packages as others depend on them: quick, application (rustls and SurrealDB) or opendal
 [group('other clients and projects')]
 dependents check="quick":
