@@ -4,10 +4,10 @@
 use std::fmt;
 use std::sync::Arc;
 
+use super::control::CommitControl;
 use super::shared::SharedCommit;
 use crate::base::{Key, Result, Timestamp};
 use crate::txn::buffer::KeyFlags;
-use crate::txn::unattended::Abandoned;
 
 /// Checks that a transaction may be committed up to this timestamp.
 pub(crate) type CommitCheck = Arc<dyn Fn(Timestamp) -> Result<()> + Send + Sync>;
@@ -24,8 +24,8 @@ pub(crate) struct Hooks {
     pub(crate) memory: Option<MemoryHook>,
     /// Set by group commit, and not by the application.
     pub(crate) shared_commit: Option<Arc<SharedCommit>>,
-    /// The signal of `Transaction::commit_stopper`.
-    pub(crate) stop: Option<Arc<Abandoned>>,
+    /// Set by `tikv-client-compat`, and not by the application.
+    pub(crate) control: Option<Arc<CommitControl>>,
 }
 
 impl fmt::Debug for Hooks {

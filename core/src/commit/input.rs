@@ -6,6 +6,7 @@ use tikv_proto::kvrpcpb;
 use tikv_proto::kvrpcpb::prewrite_request::PessimisticAction;
 
 use super::commit_after::CommitAfter;
+use super::control::CommitControl;
 use super::flushed::FlushedLocks;
 use super::hooks::CommitCheck;
 use super::mode::AllowedModes;
@@ -25,7 +26,7 @@ use crate::txn::removals::Removals;
 use crate::txn::resolver::LockResolver;
 use crate::txn::safe_point::SafePoint;
 use crate::txn::snapshot::SnapshotReader;
-use crate::txn::unattended::{Abandoned, copy_key};
+use crate::txn::unattended::copy_key;
 
 /// The input of a commit.
 pub(crate) struct CommitInput {
@@ -69,8 +70,8 @@ pub(crate) struct CommitInput {
     pub(crate) commit_after: CommitAfter,
     /// The handle of the calls of a group commit.
     pub(crate) shared: Option<Arc<SharedCommit>>,
-    /// A signal to stop, unless the transaction may be committed already.
-    pub(crate) stop: Option<Arc<Abandoned>>,
+    /// Set for the commits of `tikv-client-compat`.
+    pub(crate) control: Option<Arc<CommitControl>>,
 }
 
 /// The purpose of the prewrites.

@@ -78,6 +78,7 @@
 //! | the reads of a serializable transaction | `validation`; `txn::read_set` |
 //! | GC during a commit | `safe_point_check` |
 //! | conditions that the application sets | `commit_after`, `hooks` |
+//! | a commit that `tikv-client-compat` pauses or stops | `control` |
 //! | commits of one client on the same keys | `latch` |
 //! | a commit that several calls wait for | `shared` |
 //! | the order of requests; the commit timestamp; deadlines | `committer` |
@@ -91,6 +92,7 @@
 mod cleanup;
 mod commit_after;
 mod committer;
+pub(crate) mod control;
 pub(crate) mod flushed;
 pub(crate) mod hooks;
 mod input;

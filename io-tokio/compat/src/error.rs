@@ -335,7 +335,8 @@ fn text_of(native: &Native) -> String {
         // The native advice is to lock the key again, which would overwrite the other commit.
         Native::WriteConflict(it) if it.reason == ConflictReason::PessimisticRetry => format!(
             "write conflict on key {}: a value that was read without a lock may have changed; \
-             retry in a new transaction, or read with `get_for_update`",
+             retry in a new transaction, or read with `get_for_update` and do not call \
+             `start_timestamp`",
             Escaped::new(&it.key)
         ),
         _ => native.to_string(),

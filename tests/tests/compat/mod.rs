@@ -3,6 +3,7 @@
 mod clients;
 mod errors;
 mod faults;
+mod lock_waits;
 mod locks;
 mod raw;
 mod repeated_commits;

@@ -1,9 +1,10 @@
 //! A `commit` or a `rollback` after a commit that has failed, or whose future was dropped.
 
-use tikv_client::{Error, Result, RetryOptions, Transaction, TransactionOptions as Options};
+use tikv_client::{Error, Result, RetryOptions, Transaction};
+use tikv_client::{TransactionClient, TransactionOptions as Options};
 use tikv_mock::{Cluster, Failure};
-use tikv_tests::kit::{clear_rules, fail, fail_once};
-use tokio::time::{sleep, timeout};
+use tikv_tests::kit::{add_rule, clear_rules, fail, fail_once};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{SECOND, begin, key, key_error, start};
 
@@ -221,5 +222,111 @@ async fn a_repeated_commit_does_not_wait_for_the_locks_of_a_dropped_one() -> Res
     assert!(timeout(SECOND / 2, txn.commit()).await.is_err());
     txn.commit().await?;
     assert!(is_committed(&tikv).await);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dropped_pessimistic_commit_keeps_its_locks_for_a_second() -> Result<()> {
+    for (next, waiter_ms) in [
+        ("commit", 1_000),
+        ("rollback", 500),
+        ("drop", 500),
+        ("", 1_100),
+    ] {
+        let (tikv, client) = start().await;
+        let mut txn = begin(&client, Options::new_pessimistic()).await;
+        txn.put(key("a"), "2").await?;
+        let mut waiter = begin(&client, Options::new_pessimistic()).await;
+        let delay = if next == "commit" { SECOND } else { SECOND / 5 };
+        fail_once(&tikv, "Prewrite", Failure::Delay(delay));
+        let began = Instant::now();
+        let program = async {
+            assert!(timeout(SECOND / 10, txn.commit()).await.is_err());
+            sleep(SECOND * 2 / 5).await;
+            match next {
+                "commit" => assert!(txn.commit().await?.is_some()),
+                "rollback" => txn.rollback().await?,
+                "drop" => return Ok(None),
+                _ => {}
+            }
+            Ok(Some(txn))
+        };
+        let wait = async { Ok((waiter.get_for_update(key("a")).await?, began.elapsed())) };
+        let (_kept, (value, waited)) = tokio::try_join!(program, wait).map_err(|it: Error| it)?;
+        assert_eq!(value.unwrap() == b"2", next == "commit", "{next}");
+        assert!(
+            waited.as_millis().abs_diff(waiter_ms) < 50,
+            "{next} {waited:?}"
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dropped_commit_that_waits_for_a_latch_delays_no_other_commit() -> Result<()> {
+    let tikv = Cluster::start();
+    let mut config = tikv.client_config();
+    config.txn.local_latches = 1024.try_into().ok();
+    let native = tikv::TransactionClient::connect_on(tikv.driver(), tikv.pd_endpoints(), config);
+    let client = TransactionClient::from(native.await?);
+    let writer = async |value| {
+        let mut txn = begin(&client, Options::new_optimistic()).await;
+        txn.put(key("a"), value).await.map(|()| txn)
+    };
+    let (mut slow, mut dropped) = (writer("1").await?, writer("2").await?);
+    fail_once(&tikv, "Prewrite", Failure::Delay(SECOND));
+    let give_up = async {
+        sleep(SECOND / 10).await;
+        assert!(timeout(SECOND / 10, dropped.commit()).await.is_err());
+    };
+    tokio::join!(slow.commit(), give_up).0?;
+    let mut later = writer("3").await?;
+    timeout(SECOND / 10, later.commit()).await.unwrap()?;
+    dropped.rollback().await?;
+    assert_eq!(tikv.get("a").unwrap(), "3");
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deadlock_of_a_repeated_commit_is_a_conflict() -> Result<()> {
+    let (tikv, client) = start().await;
+    let mut other = begin(&client, Options::new_pessimistic()).await;
+    other.put(key("c"), "3").await?;
+    let mut txn = begin(&client, Options::new_optimistic()).await;
+    txn.put(key("a"), "2").await?;
+    txn.put(key("c"), "2").await?;
+    txn.commit().await.unwrap_err();
+    let mut delay = Some(Failure::Delay(SECOND / 5));
+    add_rule(&tikv, move |it| {
+        delay.take_if(|_| it.is("PessimisticLock") && it.keys == ["c".into()])
+    });
+    let cross = async {
+        sleep(SECOND / 10).await;
+        other.put(key("a"), "3").await
+    };
+    let (repeated, crossed) = tokio::join!(txn.commit(), cross);
+    let error = key_error(repeated.unwrap_err());
+    assert!(error.conflict.is_some() && !error.retryable.is_empty());
+    crossed
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_lock_of_a_repeated_optimistic_commit_is_a_conflict() -> Result<()> {
+    let (tikv, client) = start().await;
+    let options = Options::new_optimistic().no_resolve_regions();
+    let mut txn = begin(&client, options).await;
+    txn.put(key("a"), "2").await?;
+    fail_once(&tikv, "Prewrite", Failure::NotLeader);
+    txn.commit().await.unwrap_err();
+    fail_once(&tikv, "Prewrite", Failure::Delay(SECOND));
+    let overwrite = async {
+        sleep(SECOND / 2).await;
+        let now = client.current_timestamp().await.unwrap();
+        let cleanup = client.cleanup_locks(.., &now, Default::default());
+        cleanup.await.unwrap();
+        tikv.put("a", "3");
+    };
+    let error = tokio::join!(txn.commit(), overwrite).0.unwrap_err();
+    assert!(key_error(error).conflict.is_some());
     Ok(())
 }

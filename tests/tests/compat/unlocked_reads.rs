@@ -4,11 +4,11 @@ use tikv_client::transaction::Mutation;
 use tikv_client::{Error, Result, Transaction, TransactionClient, TransactionOptions as Options};
 use tikv_mock::{Cluster, Failure};
 use tikv_tests::kit::{Requests, fail, fail_once};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::{SECOND, begin, key, key_error, lock_error, start};
 
-const LOCK_CALLS: [&str; 8] = [
+pub(super) const LOCK_CALLS: [&str; 8] = [
     "put",
     "insert",
     "delete",
@@ -20,7 +20,7 @@ const LOCK_CALLS: [&str; 8] = [
 ];
 
 /// Makes a call that locks the key `guard`.
-async fn lock_guard(txn: &mut Transaction, call: &str) -> Result<()> {
+pub(super) async fn lock_guard(txn: &mut Transaction, call: &str) -> Result<()> {
     let guard = key("guard");
     match call {
         "put" => txn.put(guard, "2").await,
@@ -53,13 +53,13 @@ async fn read(txn: &mut Transaction, call: &str) -> Result<()> {
     }
 }
 
-async fn pessimistic(client: &TransactionClient) -> Transaction {
+pub(super) async fn pessimistic(client: &TransactionClient) -> Transaction {
     begin(client, Options::new_pessimistic()).await
 }
 
 /// Runs `call` while another transaction locks `guard`, and then commits `change`. That is
 /// `key=value`, or a key to delete.
-async fn behind_writer<T>(
+pub(super) async fn behind_writer<T>(
     client: &TransactionClient,
     change: &str,
     call: impl Future<Output = Result<T>>,
@@ -78,7 +78,7 @@ async fn behind_writer<T>(
 }
 
 #[track_caller]
-fn assert_conflict(error: Error) {
+pub(super) fn assert_conflict(error: Error) {
     assert!(key_error(lock_error(error)).conflict.is_some());
 }
 
@@ -105,24 +105,6 @@ async fn each_lock_call_that_waited_fails_if_an_earlier_read_has_changed() -> Re
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_each_lock_call_that_waited_a_changed_read_fails_the_commit() -> Result<()> {
-    for call in LOCK_CALLS {
-        let (tikv, client) = start().await;
-        let mut txn = pessimistic(&client).await;
-        behind_writer(&client, "b=2", lock_guard(&mut txn, call)).await?;
-        read(&mut txn, "get").await?;
-        txn.put(key("b"), "3").await?;
-        for _ in 0..2 {
-            assert_conflict(txn.commit().await.expect_err(call));
-        }
-        assert_no_locks(&tikv).await;
-        txn.rollback().await?;
-        assert_eq!(tikv.get("b").unwrap(), "2");
-    }
-    Ok(())
-}
-
-#[tokio::test(start_paused = true)]
 async fn only_a_change_of_the_result_of_a_read_is_a_conflict() -> Result<()> {
     for (call, seen, unseen) in [
         ("get", "b b=2", "a=2 b=1"),
@@ -138,21 +120,12 @@ async fn only_a_change_of_the_result_of_a_read_is_a_conflict() -> Result<()> {
         let seen = seen.split_whitespace().map(|change| (change, true));
         let unseen = unseen.split_whitespace().map(|change| (change, false));
         for (change, is_conflict) in seen.chain(unseen) {
-            for reads_first in [true, false] {
-                let (_tikv, client) = start().await;
-                let mut txn = pessimistic(&client).await;
-                let program = async {
-                    if reads_first {
-                        read(&mut txn, call).await?;
-                    }
-                    lock_guard(&mut txn, "put").await?;
-                    read(&mut txn, call).await?;
-                    txn.commit().await
-                };
-                let result = behind_writer(&client, change, program).await;
-                assert_eq!(result.is_err(), is_conflict, "{call} {change} {result:?}");
-                result.err().into_iter().for_each(assert_conflict);
-            }
+            let (_tikv, client) = start().await;
+            let mut txn = pessimistic(&client).await;
+            read(&mut txn, call).await?;
+            let result = behind_writer(&client, change, lock_guard(&mut txn, "put")).await;
+            assert_eq!(result.is_err(), is_conflict, "{call} {change} {result:?}");
+            result.err().into_iter().for_each(assert_conflict);
         }
     }
     Ok(())
@@ -255,22 +228,7 @@ async fn reads_that_cannot_be_checked_are_a_conflict() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dropped_lock_call_does_not_hide_its_conflict() -> Result<()> {
-    let (_tikv, client) = start().await;
-    let mut txn = pessimistic(&client).await;
-    let program = async {
-        let dropped = timeout(SECOND / 10, lock_guard(&mut txn, "put")).await;
-        assert!(dropped.is_err());
-        lock_guard(&mut txn, "put").await?;
-        read(&mut txn, "get").await?;
-        txn.commit().await
-    };
-    assert_conflict(behind_writer(&client, "b=2", program).await.unwrap_err());
-    Ok(())
-}
-
-#[tokio::test(start_paused = true)]
-async fn after_many_conflicts_only_the_commit_checks_the_reads() -> Result<()> {
+async fn each_of_many_waits_checks_the_reads_once() -> Result<()> {
     let (tikv, client) = start().await;
     let mut txn = pessimistic(&client).await;
     read(&mut txn, "empty scan").await?;
@@ -279,9 +237,9 @@ async fn after_many_conflicts_only_the_commit_checks_the_reads() -> Result<()> {
         let name = format!("x{number}");
         behind_writer(&client, &name, txn.put(key(&name), "1")).await?;
     }
-    assert!(requests.count("Scan") <= 16);
-    behind_writer(&client, "b2=1", lock_guard(&mut txn, "put")).await?;
-    assert_conflict(txn.commit().await.unwrap_err());
+    assert_eq!(requests.count("Scan"), 2 * 40);
+    let locked = behind_writer(&client, "b2=1", lock_guard(&mut txn, "put")).await;
+    assert_conflict(locked.unwrap_err());
     Ok(())
 }
 
@@ -311,55 +269,23 @@ async fn overlapping_scans_check_exactly_the_union_of_their_ranges() -> Result<(
     Ok(())
 }
 
-/// `tikv-client` would have waited in the read, and returned the new value.
+/// Only the commits of other clients can be bypassed.
 #[tokio::test(start_paused = true)]
 async fn a_commit_that_a_read_has_bypassed_is_a_conflict() -> Result<()> {
     let (tikv, client) = start().await;
+    let two_phases = tikv::TransactionOptions::optimistic().async_commit(false);
+    let holder = client.native().begin_with(two_phases.one_pc(false)).await?;
+    holder.put("b", "2").await?;
     fail_once(&tikv, "Commit", Failure::Delay(SECOND));
     let late_reader = async {
-        sleep(SECOND).await;
+        sleep(SECOND / 2).await;
         let mut txn = pessimistic(&client).await;
-        assert_eq!(txn.get(key("b")).await?.unwrap(), b"1");
-        Ok(txn)
+        assert_eq!(txn.get(key("b")).await.unwrap().unwrap(), b"1");
+        txn
     };
-    let mut txn = behind_writer(&client, "b=2", late_reader).await?;
+    let (committed, mut txn) = tokio::join!(holder.commit(), late_reader);
+    committed?;
     assert_no_locks(&tikv).await;
     assert_conflict(txn.put(key("b"), "2").await.unwrap_err());
-    Ok(())
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_duplicate_key_does_not_hide_a_changed_read() -> Result<()> {
-    let (_tikv, client) = start().await;
-    let mut txn = pessimistic(&client).await;
-    behind_writer(&client, "b=2", lock_guard(&mut txn, "put")).await?;
-    read(&mut txn, "get").await?;
-    for name in ["a", "b"] {
-        assert_conflict(txn.insert(key(name), "3").await.unwrap_err());
-    }
-    Ok(())
-}
-
-#[tokio::test(start_paused = true)]
-async fn the_waiters_of_a_guard_key_commit_after_one_conflict() -> Result<()> {
-    let (tikv, client) = start().await;
-    let increment = async || {
-        let mut txn = pessimistic(&client).await;
-        lock_guard(&mut txn, "lock_keys").await?;
-        let count = txn.get(key("count")).await?.map_or(0, |it| it[0]);
-        sleep(SECOND / 100).await;
-        txn.put(key("count"), vec![count + 1]).await?;
-        txn.commit().await
-    };
-    let results = futures_util::future::join_all((0..32).map(|_| increment())).await;
-    assert_eq!(results.iter().filter(|it| it.is_ok()).count(), 31);
-    assert_eq!(tikv.get("count").unwrap()[0], 31);
-
-    // A program that knows the start timestamp still reads there.
-    let mut txn = pessimistic(&client).await;
-    txn.start_timestamp();
-    behind_writer(&client, "b=2", lock_guard(&mut txn, "put")).await?;
-    assert_eq!(txn.get(key("b")).await?.unwrap(), b"1");
-    assert_conflict(txn.commit().await.unwrap_err());
     Ok(())
 }

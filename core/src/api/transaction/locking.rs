@@ -83,12 +83,19 @@ impl TxnCall<'_> {
             return Err(lost_locks());
         }
 
-        options.follows_bypass =
-            locks.conflict_check.get().is_some() && txn.reader().has_ignored_lock();
+        let conflict_check = locks.conflict_check.get();
+        if conflict_check.is_some() {
+            options.is_unpushable = true;
+            options.counts_earlier_commits =
+                txn.reader().has_met_writer() || locks.has_dropped_call();
+        }
         let locked = match self.deadline_of_first_lock(locks) {
             Some(deadline) => boxed(self.lock_first(locks, keys, options, deadline)).await,
             None => locks.lock(self.io, &self.options, keys, options).await,
         };
+        if let (Some(check), Err(Error::WriteConflict(_))) = (conflict_check, &locked) {
+            check.on_reported();
+        }
         // A call that has timed out with its `transact` keeps its error, however late it is polled.
         if locked.as_ref().is_err_and(Error::is_temporary) && self.options.has_transact_expired() {
             return locked;

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 
 use super::Transaction;
 use super::call::txn_call;
@@ -14,8 +13,7 @@ use super::reads::value;
 use super::scan_for_update::ScanForUpdate;
 use super::written::WrittenState;
 use crate::backoff::budget;
-use crate::base::{Key, KeyRange, Result, WriteConflict, boxed};
-use crate::txn::pessimistic::ConflictCheck;
+use crate::base::{Key, KeyRange, Result, boxed};
 use crate::txn::snapshot::ValueRequest;
 
 /// # Locks
@@ -101,25 +99,6 @@ impl Transaction {
     #[doc(alias = "StartAggressiveLocking")]
     pub fn fair_locking(&self) -> Result<FairLocking> {
         FairLocking::begin(self)
-    }
-
-    /// Runs `check` in each pessimistic lock call that has waited for another transaction, or that
-    /// finds a concurrent commit. Its error fails the call, which then releases its locks.
-    /// `may_fail` returns whether that is possible at present.
-    ///
-    /// Only the first call of this has an effect.
-    #[doc(hidden)] // Only for `tikv-client-compat`.
-    pub fn check_lock_conflicts(
-        &self,
-        may_fail: impl Fn() -> bool + Send + Sync + 'static,
-        check: impl Fn(WriteConflict) -> BoxFuture<'static, Result<()>> + Send + Sync + 'static,
-    ) {
-        if let Some(locks) = self.inner.written.locks() {
-            locks.conflict_check.get_or_init(|| ConflictCheck {
-                may_fail: Box::new(may_fail),
-                run: Box::new(check),
-            });
-        }
     }
 
     /// Returns whether heartbeats have stopped extending the transaction's locks, so that other

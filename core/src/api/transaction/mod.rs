@@ -7,6 +7,7 @@
 //! | `lock_keys`, `scan_for_update`, `fair_locking` | the public types that take locks |
 //! | `locking` | the steps that those share |
 //! | `candidates`, `skip_locked` | the keys that `scan_for_update` tries or skips |
+//! | `compat` | the hidden methods for `tikv-client-compat` |
 //! | `first_lock` | the wait of a pessimistic `transact` for its first lock |
 //! | `reservation` | the locks that `transact` takes before an optimistic attempt |
 //! | `written` | the pessimistic locks or flushed writes of an open transaction |
@@ -38,6 +39,7 @@ mod request_options;
 
 mod call;
 mod candidates;
+mod compat;
 mod fair_locking;
 mod first_lock;
 pub(crate) mod lock_keys;
@@ -179,6 +181,8 @@ pub struct Transaction {
     inner: Arc<TransactionInner>,
     /// Whether `transact` ends it.
     managed: bool,
+    /// Whether this clone is from `reporting_reads`.
+    reports_reads: bool,
 }
 
 /// The state that the clones of a transaction share.
@@ -262,6 +266,7 @@ impl Transaction {
         Transaction {
             inner,
             managed: false,
+            reports_reads: false,
         }
     }
 

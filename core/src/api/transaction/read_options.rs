@@ -97,6 +97,7 @@ impl Transaction {
     /// Returns the version that reads see: the start timestamp, unless it was
     /// [moved](Self::set_read_timestamp).
     pub fn read_timestamp(&self) -> Timestamp {
+        self.report_read();
         self.reader().version()
     }
 
@@ -172,6 +173,7 @@ impl Transaction {
         purpose: ReadPurpose,
         call_options: &mut Arc<CallOptions>,
     ) -> Result<Arc<SnapshotReader>> {
+        self.report_read();
         let mut state = self.inner.reads.lock();
         if purpose == ReadPurpose::Plain {
             state.apply(call_options);

@@ -97,6 +97,7 @@ impl Transaction {
     /// through this snapshot.
     #[doc(alias = "GetSnapshot")]
     pub fn snapshot(&self) -> Snapshot {
+        self.report_read();
         let mut call_options = self.options();
         let state = self.inner.reads.lock();
         state.apply(&mut call_options);

@@ -17,6 +17,7 @@ impl Transaction {
     /// [busy key](crate::TransactionClient#busy-keys).
     #[doc(alias = "StartTS")]
     pub fn start_timestamp(&self) -> Timestamp {
+        self.report_read();
         self.inner.is_start_ts_read.store(true, Ordering::Relaxed);
         self.inner.start_ts
     }

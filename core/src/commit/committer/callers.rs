@@ -9,12 +9,12 @@ use futures_util::future::{Either, select};
 
 use super::Committer;
 use crate::base::{Committed, DeadlineExceeded, Error, Instant, Result, Timestamp, Why};
+use crate::commit::control::{CommitControl, PAUSE_MAX, Signal};
 use crate::commit::input::token_of;
 use crate::commit::phase::undetermined;
 use crate::commit::shared::{AwaitedCommit, ForbidOutcome, SharedCommit};
 use crate::driver::Io;
 use crate::task::{Dropped, QueuePermit, until};
-use crate::txn::unattended::Abandoned;
 
 /// The wait, after the deadline, for the commit task's error, which names the last failure.
 const ABORT_GRACE: Duration = Duration::from_millis(500);
@@ -92,25 +92,34 @@ impl Committer {
         awaited
     }
 
-    /// Runs `work` until the signal. If requests in flight may commit then, it waits briefly for
+    /// Runs `work` until it is stopped. If requests in flight may commit then, it waits briefly for
     /// their responses, so that a healthy commit leaves no locks.
     pub(super) async fn unless_stopped<T>(
         &self,
         io: &Io<'_>,
-        signal: &Abandoned,
+        control: &CommitControl,
         work: impl Future<Output = Result<T>>,
     ) -> Result<T> {
-        match select(pin!(signal.wait()), pin!(work)).await {
-            Either::Left(((), work)) => {
-                let may_be_committed = self.point.stop().is_err();
-                if may_be_committed {
-                    return until(io, Some(io.now() + ABORT_GRACE), Why::Response, work).await?;
-                }
-                let exceeded = DeadlineExceeded::new(Why::CallerDeadline, 0, None);
-                Err(Error::DeadlineExceeded(exceeded.into()))
+        let mut work = pin!(work);
+        loop {
+            let signal = pin!(control.other_than(Signal::Run));
+            if let Either::Right((ended, _)) = select(signal, work.as_mut()).await {
+                return ended;
             }
-            Either::Right((ended, _)) => ended,
+            // During a pause, `work` is not polled, and so sends nothing.
+            let signal = pin!(control.other_than(Signal::Pause));
+            let signal = until(io, Some(io.now() + PAUSE_MAX), Why::Turn, signal).await;
+            if !matches!(signal, Ok(Signal::Run)) {
+                break;
+            }
         }
+
+        let may_be_committed = self.point.stop().is_err();
+        if may_be_committed {
+            return until(io, Some(io.now() + ABORT_GRACE), Why::Response, work).await?;
+        }
+        let exceeded = DeadlineExceeded::new(Why::CallerDeadline, 0, None);
+        Err(Error::DeadlineExceeded(exceeded.into()))
     }
 
     /// Adds the token to an undetermined error. Returns other errors unchanged.

@@ -96,6 +96,10 @@ impl Committer {
             Ok(lowest.max(self.before_commit_by_prewrites(call).await?))
         } else if self.validation.is_some() {
             Ok(validation::min_commit_ts(lowest))
+        } else if self.input.control.is_some() {
+            // As in `tikv-client`, readers wait. One that pushed the commit would hide it from the
+            // readers that began before it, and those could then overwrite the commit.
+            Ok(Timestamp::ZERO)
         } else {
             Ok(lowest)
         }

@@ -126,7 +126,7 @@ impl LockCall {
             return Ok(());
         };
         conflict.primary = self.wanted.primary.clone();
-        (check.run)(conflict).await
+        check.run(conflict).await
     }
 
     /// Makes the next requests use the transaction's present `for_update_ts`.
@@ -537,7 +537,7 @@ impl Locking<'_> {
                     self.on_live_lock(held, call.now(), backoff)?
                 } else {
                     if !has_skipped_wait && let Error::Locked(lock) = &held {
-                        self.lock_call.with_conflicts(|met| met.on_resolved(lock));
+                        self.lock_call.with_conflicts(|met| met.on_wait_ended(lock));
                     }
                     attempts.on_locks_removed(to_resolve, held, backoff)
                 }

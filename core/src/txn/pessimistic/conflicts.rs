@@ -6,15 +6,56 @@
 //! which does not wait and returns the lock that it meets.
 
 use std::collections::BTreeSet;
+use std::sync::OnceLock;
 
 use futures_util::future::BoxFuture;
 
-use crate::base::{ConflictReason, Key, Locked, Result, Timestamp, WriteConflict};
+use crate::base::{
+    ConflictReason, Error, Key, Locked, Mutex, OnDrop, Result, Timestamp, WriteConflict,
+};
 
-/// The callbacks of `Transaction::check_lock_conflicts`.
+type MayFail = Box<dyn Fn() -> bool + Send + Sync>;
+type Check = Box<dyn Fn(WriteConflict) -> BoxFuture<'static, Result<()>> + Send + Sync>;
+
+/// The callbacks of `Transaction::check_lock_conflicts` and `Transaction::reporting_reads`.
 pub(crate) struct ConflictCheck {
-    pub(crate) may_fail: Box<dyn Fn() -> bool + Send + Sync>,
-    pub(crate) run: Box<dyn Fn(WriteConflict) -> BoxFuture<'static, Result<()>> + Send + Sync>,
+    pub(super) may_fail: MayFail,
+    check: Check,
+    pub(crate) on_read: OnceLock<Box<dyn Fn() + Send + Sync>>,
+    /// A conflict that has not passed the check, until a call has returned it. The call that has
+    /// met it may have been dropped.
+    unreported: Mutex<Option<WriteConflict>>,
+}
+
+impl ConflictCheck {
+    pub(crate) fn new(may_fail: MayFail, check: Check) -> Self {
+        ConflictCheck {
+            may_fail,
+            check,
+            on_read: OnceLock::new(),
+            unreported: Mutex::default(),
+        }
+    }
+
+    pub(super) async fn run(&self, conflict: WriteConflict) -> Result<()> {
+        // This covers a check that fails, and one whose task is stopped.
+        let keep = OnDrop(|| *self.unreported.lock() = Some(conflict.clone()));
+        (self.check)(conflict.clone()).await?;
+        std::mem::forget(keep);
+        Ok(())
+    }
+
+    pub(super) fn fail_if_unreported(&self) -> Result<()> {
+        match self.unreported.lock().clone() {
+            Some(conflict) => Err(Error::WriteConflict(conflict.into())),
+            None => Ok(()),
+        }
+    }
+
+    /// Notes that a call returns a conflict to its caller.
+    pub(crate) fn on_reported(&self) {
+        *self.unreported.lock() = None;
+    }
 }
 
 /// The locks and commits that one call has met since its last check.
@@ -29,9 +70,10 @@ pub(super) struct MetConflicts {
     /// check runs before the key is locked. Otherwise each waiter of a busy key would lock the key
     /// in turn, and then fail its check.
     pub(super) checks_before_lock: bool,
-    /// Whether a plain read has bypassed a lock, and so made its holder commit later. `tikv-client`
-    /// would have waited, and might have read that commit. So earlier commits are conflicts too.
-    pub(super) follows_bypass: bool,
+    /// Whether commits from before `began_at` are conflicts too. That is so where
+    /// `tikv-client` might have failed at their locks: after a plain read that has met a lock, and
+    /// in a call that may be queued behind one that was dropped.
+    pub(super) counts_earlier_commits: bool,
     /// Keys, with the start timestamps of their lock holders.
     locks: BTreeSet<(Key, Timestamp)>,
     newest_commit: Option<(Timestamp, Key)>,
@@ -42,8 +84,9 @@ impl MetConflicts {
         self.locks.insert((key.clone(), holder));
     }
 
-    /// Notes a lock that the call has removed after a wait. `tikv-client` continues then, too.
-    pub(super) fn on_resolved(&mut self, lock: &Locked) {
+    /// Notes a lock whose holder has not ended the wait for it: the call has removed the lock, or
+    /// has given up. `tikv-client` has no conflict then.
+    pub(super) fn on_wait_ended(&mut self, lock: &Locked) {
         self.locks.remove(&(lock.key.clone(), lock.held_by));
     }
 
@@ -54,7 +97,7 @@ impl MetConflicts {
 
     /// Takes the conflict that `tikv-client` would have reported, if there is one.
     pub(super) fn take(&mut self, start_ts: Timestamp) -> Option<WriteConflict> {
-        let since = if self.follows_bypass {
+        let since = if self.counts_earlier_commits {
             start_ts
         } else {
             self.began_at.unwrap_or(Timestamp::MAX)
@@ -81,7 +124,7 @@ mod tests {
 
     #[test]
     fn a_wait_or_a_commit_during_the_call_is_one_conflict() {
-        for (began_at, commit_ts, has_waited, follows_bypass, is_conflict) in [
+        for (began_at, commit_ts, has_waited, counts_earlier_commits, is_conflict) in [
             (Some(5), 5, false, false, false),
             (Some(5), 6, false, false, true),
             (Some(5), 4, true, false, true),
@@ -92,7 +135,7 @@ mod tests {
         ] {
             let mut met = MetConflicts {
                 began_at: began_at.map(Timestamp::from_u64),
-                follows_bypass,
+                counts_earlier_commits,
                 ..Default::default()
             };
             met.on_commit(&"k".into(), commit_ts.into());

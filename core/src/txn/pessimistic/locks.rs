@@ -50,7 +50,7 @@ pub(crate) struct TxnLocks {
     pub(super) releasing: Arc<ReleasingKeys>,
     /// The lock calls that have a task.
     pub(super) calls: Mutex<Vec<Weak<dyn RunningCall>>>,
-    pub(crate) conflict_check: OnceLock<ConflictCheck>,
+    pub(crate) conflict_check: OnceLock<Box<ConflictCheck>>,
 }
 
 /// The control that later calls have over a lock call that runs in a task.
@@ -122,6 +122,11 @@ impl TxnLocks {
             table.primary().is_some() && !table.keeps_primary()
         };
         is_provisional && !self.running_calls().iter().any(|call| call.is_awaited())
+    }
+
+    /// Whether the task of a call is still running, although its caller has left.
+    pub(crate) fn has_dropped_call(&self) -> bool {
+        self.running_calls().iter().any(|call| !call.is_awaited())
     }
 
     /// Makes all lock calls that end from now on fail, and release their locks. With an

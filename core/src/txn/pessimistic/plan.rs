@@ -42,11 +42,12 @@ pub(crate) struct LockOptions {
     /// The read timestamp of the statement that needs the locks. Newer commits are reported.
     pub(crate) read_ts: Option<Timestamp>,
     /// Whether the locks get no `min_commit_ts`. A prewrite would inherit it, and readers could
-    /// then push a serializable commit past the timestamp of its validation.
+    /// then push a commit that they must wait for: a serializable one, or one of
+    /// `tikv-client-compat`.
     pub(crate) is_unpushable: bool,
-    /// Whether a plain read has bypassed a lock. Only set if [conflicts](super::conflicts) are
-    /// checked.
-    pub(crate) follows_bypass: bool,
+    /// Whether commits from before the call are [conflicts](super::conflicts) too. Only set if
+    /// those are checked.
+    pub(crate) counts_earlier_commits: bool,
 }
 
 impl LockOptions {

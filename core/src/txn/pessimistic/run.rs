@@ -139,6 +139,13 @@ impl LockCall {
             Ok(()) => true,
             // The awaited transaction may have inserted the key.
             Err(failed) if matches!(failed.error, Error::KeyExists { .. }) => failed.may_be_applied,
+            // No error reaches a caller that has left, so the next call must learn of a conflict.
+            Err(failed) if self.abandoned.is_set() => {
+                if let Error::Locked(lock) = &failed.error {
+                    self.with_conflicts(|met| met.on_wait_ended(lock));
+                }
+                failed.may_be_applied
+            }
             Err(_) => return locked,
         };
         self.check_conflicts().await.map_err(|error| Failed {

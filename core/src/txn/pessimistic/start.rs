@@ -82,6 +82,9 @@ impl QueuedLockCall {
         let locks = &self.locks;
         let call_options = &self.call_options;
         locks.check_open()?;
+        if let Some(check) = locks.conflict_check.get() {
+            check.fail_if_unreported()?;
+        }
 
         // Earlier calls may have locked some of the keys meanwhile.
         let joins_statement = self.is_in_statement && !permit.is_shared();
@@ -235,7 +238,7 @@ impl TxnLocks {
             return None;
         }
         let mut met = MetConflicts::default();
-        met.follows_bypass = options.follows_bypass;
+        met.counts_earlier_commits = options.counts_earlier_commits;
         met.checks_before_lock = (check.may_fail)();
         Some(Box::new(Mutex::new(met)))
     }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::guard_keys::GuardKeys;
 use super::options::TransactionOptions;
+use super::reader::LockRetries;
 use super::reads::Snapshot;
 use super::txn::Transaction;
 use crate::backoff::Backoff;
@@ -47,7 +47,6 @@ pub struct Client {
     request_timeout: Duration,
     /// The native retry timeout for the default retry options.
     retry_timeout: Duration,
-    guard_keys: Arc<GuardKeys>,
 }
 
 impl From<tikv::TransactionClient> for Client {
@@ -89,7 +88,6 @@ impl Client {
             tuned,
             request_timeout,
             retry_timeout,
-            guard_keys: Arc::default(),
         }
     }
 
@@ -135,7 +133,6 @@ impl Client {
             native,
             client,
             options,
-            &self.guard_keys,
             self.request_timeout,
         ))
     }
@@ -154,7 +151,7 @@ impl Client {
         if options.retries.lock_backoff.is_none() {
             native = native.with_fail_on_locks(true);
         }
-        native.into()
+        Snapshot::new(native, LockRetries::of(&options, &self.tuned))
     }
 
     /// Fetches a new timestamp from PD.

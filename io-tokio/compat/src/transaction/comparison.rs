@@ -6,7 +6,7 @@ use futures_util::future::try_join;
 use futures_util::{FutureExt, StreamExt, stream};
 use tikv::{Key, KeyRange, KvPair, Result, Scan, Snapshot};
 
-use super::read_set::{Detail, ReadSet};
+use super::read_set::{Detail, ReadSet, Reads};
 
 /// These limit the requests in flight, and the values in memory.
 const KEYS_PER_CALL: usize = 256;
@@ -18,8 +18,24 @@ pub(super) struct Comparison {
 }
 
 impl Comparison {
+    /// Whether the new snapshot gives the results that the transaction has got.
+    pub(super) async fn is_unchanged(&self, reads: &Reads) -> Result<bool> {
+        Ok(self.agrees_on(&reads.values, Detail::Value).await?
+            && self.agrees_on(&reads.existence, Detail::Existence).await?
+            && self.still_exist(&reads.duplicates).await?)
+    }
+
+    async fn still_exist(&self, reads: &ReadSet) -> Result<bool> {
+        for keys in Vec::from_iter(reads.keys().cloned()).chunks(KEYS_PER_CALL) {
+            if self.new.batch_get(keys).await?.contains(&None) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// Whether both snapshots give the same results.
-    pub(super) async fn agrees_on(&self, reads: &ReadSet, detail: Detail) -> Result<bool> {
+    async fn agrees_on(&self, reads: &ReadSet, detail: Detail) -> Result<bool> {
         let keys = Vec::from_iter(reads.keys().cloned());
         let of_keys = keys
             .chunks(KEYS_PER_CALL)

@@ -6,11 +6,11 @@
 //!
 //! | state | `commit` | `rollback` |
 //! |---|---|---|
-//! | `Open`, `Starting` | checks the reads, and commits | removes the locks |
-//! | `Committing` | awaits the stopped commit, and goes on in its state | the same |
+//! | `Open` | commits | removes the locks |
+//! | `Committing` | resumes or awaits the commit, and goes on in its state | stops and awaits it, and goes on in its state |
 //! | `CommitFailed`, undetermined | settles it, and goes on in its state | the same |
 //! | `CommitFailed`, temporary | commits a new attempt | removes the locks |
-//! | `CommitFailed` otherwise, `ReadsChanged` | returns the error again | removes the locks |
+//! | `CommitFailed` otherwise | returns the error again | removes the locks |
 //! | `Committed` | succeeds | fails |
 //! | `Discarded` | succeeds | succeeds |
 //! | `RollingBack` | fails | removes the locks |
@@ -26,8 +26,7 @@ use tikv::error::{DeadlineExceeded, Why};
 use tikv::{Committed, Outcome, Timestamp, Transaction, TransactionClient};
 
 use super::options::TransactionOptions;
-use super::read_check::ReadCheck;
-use super::repeat::{keys_of, take_over};
+use super::repeat::{as_error_of_commit, keys_of, take_over};
 use crate::error::{Call, Error, Result};
 
 /// The parts of a transaction that its end needs.
@@ -37,8 +36,6 @@ pub(super) struct Context {
     pub(super) client: Arc<TransactionClient>,
     pub(super) options: TransactionOptions,
     pub(super) request_timeout: Duration,
-    /// Set if the transaction is pessimistic.
-    pub(super) reads: Option<Arc<ReadCheck>>,
     /// Whether the program may have set native options, which a repeated commit would lack.
     pub(super) is_native_used: AtomicBool,
 }
@@ -67,10 +64,6 @@ pub(super) struct Ending {
 #[derive(Debug)]
 enum State {
     Open,
-    /// A commit was called and has not begun natively, as while it checks the reads.
-    Starting,
-    /// That check has failed with the conflict of a lock call.
-    ReadsChanged(tikv::Error),
     /// The commit is running, or its future was dropped.
     Committing(RunningCommit),
     CommitFailed(tikv::Error),
@@ -83,8 +76,45 @@ enum State {
     Ended,
 }
 
-/// A native commit, which is kept so that a later call gets its result. The mutex makes it `Sync`.
-struct RunningCommit(Mutex<BoxFuture<'static, tikv::Result<Committed>>>);
+/// A native commit, which is kept so that a later call gets its result. It stops when this is
+/// dropped.
+struct RunningCommit {
+    /// The mutex makes it `Sync`.
+    result: Mutex<BoxFuture<'static, tikv::Result<Committed>>>,
+    stop: Box<dyn Fn() + Send + Sync>,
+    /// Set if the commit only pauses when its caller leaves. A pessimistic transaction may have
+    /// done work under its locks, which it would have to repeat if another took them.
+    pause: Option<Box<dyn Fn(bool) + Send + Sync>>,
+}
+
+impl RunningCommit {
+    fn new(attempt: &Transaction, may_pause: bool) -> Self {
+        RunningCommit {
+            stop: Box::new(attempt.commit_stopper()),
+            pause: may_pause.then(|| Box::new(attempt.commit_pauser()) as _),
+            result: Mutex::new(Box::pin(attempt.clone().commit())),
+        }
+    }
+
+    /// Lets the commit run as long as the returned future exists.
+    async fn result(&mut self) -> tikv::Result<Committed> {
+        if let Some(pause) = &self.pause {
+            pause(false);
+        }
+        let _on_leave = CallOnDrop(|| match &self.pause {
+            Some(pause) => pause(true),
+            None => (self.stop)(),
+        });
+        let result = self.result.get_mut();
+        result.unwrap_or_else(PoisonError::into_inner).await
+    }
+}
+
+impl Drop for RunningCommit {
+    fn drop(&mut self) {
+        (self.stop)();
+    }
+}
 
 impl fmt::Debug for RunningCommit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -121,7 +151,7 @@ impl Ending {
 
     pub(super) async fn commit(&mut self, txn: &Context) -> Result<Option<Timestamp>> {
         match self.state {
-            State::Open | State::Starting => self.commit_first(txn).await,
+            State::Open => self.commit_attempt(txn).await,
             State::Committing(_) | State::CommitFailed(_) => Box::pin(self.commit_again(txn)).await,
             State::Discarded if txn.native.key_count() > 0 => {
                 return Err(Error::OperationAfterCommitError);
@@ -134,13 +164,18 @@ impl Ending {
                 Ok(Some(commit_ts))
             }
             State::Discarded => Ok(None),
-            State::ReadsChanged(conflict) => Err(Call::Lock.error(conflict.clone())),
-            State::CommitFailed(error) => Err(Call::Commit.error(error.clone())),
+            State::CommitFailed(error) => {
+                let error = as_error_of_commit(error.clone(), &txn.native, &txn.options);
+                Err(Call::Commit.error(error))
+            }
             _ => Err(Error::OperationAfterCommitError),
         }
     }
 
     pub(super) async fn rollback(&mut self, txn: &Context) -> Result<()> {
+        if let State::Committing(commit) = &self.state {
+            (commit.stop)();
+        }
         self.await_commit().await;
         self.settle(txn).await;
         match &self.state {
@@ -157,19 +192,6 @@ impl Ending {
         Ok(())
     }
 
-    async fn commit_first(&mut self, txn: &Context) {
-        self.state = State::Starting;
-        if let Some(reads) = &txn.reads
-            && let Err(conflict) = reads.before_commit().await
-        {
-            self.state = State::ReadsChanged(conflict);
-            // A later `rollback` reports the locks that stay.
-            _ = Box::pin(self.attempt.clone().rollback()).await;
-            return;
-        }
-        self.commit_attempt().await;
-    }
-
     async fn commit_again(&mut self, txn: &Context) {
         self.await_commit().await;
         self.settle(txn).await;
@@ -178,7 +200,7 @@ impl Ending {
             return;
         }
         match self.replace_attempt(txn).await {
-            Ok(()) => self.commit_attempt().await,
+            Ok(()) => self.commit_attempt(txn).await,
             Err(error) => self.state = State::CommitFailed(error),
         }
     }
@@ -191,6 +213,8 @@ impl Ending {
             .begin_with(txn.options.to_pessimistic().native())
             .await?;
         new.buffer().set_limits(0, 0);
+        // Its locks are then those of the layer, which readers wait for.
+        new.check_lock_conflicts(|| false, |_| Box::pin(async { Ok(()) }));
         self.successor = Some(new.clone());
         if let Err(error) = take_over(&client, &self.attempt, &new).await {
             return new.rollback().await.and(Err(error));
@@ -201,20 +225,18 @@ impl Ending {
         Ok(())
     }
 
-    async fn commit_attempt(&mut self) {
-        let _stop = CallOnDrop(self.attempt.commit_stopper());
-        let commit = Box::pin(self.attempt.clone().commit());
-        self.state = State::Committing(RunningCommit(Mutex::new(commit)));
+    async fn commit_attempt(&mut self, txn: &Context) {
+        let commit = RunningCommit::new(&self.attempt, txn.options.is_pessimistic());
+        self.state = State::Committing(commit);
         self.await_commit().await;
     }
 
     /// Waits for the result of a running commit.
     async fn await_commit(&mut self) {
-        let State::Committing(RunningCommit(commit)) = &mut self.state else {
+        let State::Committing(commit) = &mut self.state else {
             return;
         };
-        let commit = commit.get_mut().unwrap_or_else(PoisonError::into_inner);
-        self.state = match commit.await {
+        self.state = match commit.result().await {
             Ok(committed) => committed
                 .commit_ts
                 .map_or(State::Discarded, State::Committed),

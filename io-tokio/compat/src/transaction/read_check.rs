@@ -1,71 +1,49 @@
 //! Decides whether a pessimistic transaction may continue where `tikv-client` reports a conflict.
 //!
 //! There, a lock call fails if it has waited for another transaction, or if another commits its key
-//! first. The program then begins again, and its plain reads see that commit. To continue is only
-//! as safe if those reads would return the same now. So the lock call compares the earlier reads
-//! with a new snapshot, and the commit repeats that if there were later ones.
+//! first. The program then begins again, in a new snapshot. If all its reads have the same results
+//! there, it makes the same calls, and arrives at the same lock call.
+//!
+//! **So a transaction continues only if all its reads are known and unchanged in a new snapshot,
+//! and it continues in that snapshot.** It is then in the state that its retry would reach, and
+//! nothing is left to check later. In any other case, the lock call fails.
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use futures_util::future::{Either, select};
+use tikv::buffer::MemBuffer;
 use tikv::error::WriteConflict;
-use tikv::{Key, KeyRange, Result, Snapshot, Transaction, TransactionClient};
+use tikv::{Key, Result, Snapshot, Timestamp, Transaction, TransactionClient};
 
 use super::comparison::Comparison;
-use super::guard_keys::GuardKeys;
-use super::read_set::{Detail, ReadSet};
+use super::read_set::{Detail, ReadSet, Reads};
 
 /// The size at which no more reads are recorded. Each conflict is then reported.
 const READ_BYTES_MAX: usize = 64 << 20;
-/// Each comparison repeats all reads. So after this many, only the commit makes another.
-const COMPARISONS_MAX: u32 = 8;
 
-/// The plain reads of one transaction, and the conflicts after which it has continued.
+/// The plain reads of one transaction, and their snapshot.
 #[derive(Debug)]
 pub(super) struct ReadCheck {
+    txn: Transaction,
+    /// The clone of `txn` that the program gets, and that reports its reads.
+    txn_for_program: OnceLock<Transaction>,
     client: Arc<TransactionClient>,
-    guard_keys: Arc<GuardKeys>,
     request_timeout: Duration,
+    /// Locked after the buffer of `txn`, if both are.
     state: Mutex<CheckState>,
 }
 
 #[derive(Debug)]
 struct CheckState {
-    /// That of the reads. It shares the transaction's cache, so old values rarely need a request.
+    /// That of the reads. Its cache has the values that the transaction or the last comparison has
+    /// read, so old values rarely need a request.
     snapshot: Snapshot,
-    /// Whether the program may know the timestamp of the snapshot, which then can't move.
-    is_snapshot_fixed: bool,
-    values: ReadSet,
-    existence: ReadSet,
-    /// The last conflict that was not reported.
-    conflict: Option<WriteConflict>,
-    /// The key of the last conflict before the first read.
-    guard: Option<Key>,
-    /// The size of the reads that were found unchanged after the last conflict.
-    unchanged_bytes: usize,
-    comparisons: u32,
-}
-
-impl CheckState {
-    fn read_bytes(&self) -> usize {
-        self.values.added_bytes() + self.existence.added_bytes()
-    }
-
-    fn compares_in_lock_call(&self) -> bool {
-        self.read_bytes() > 0 && self.comparisons < COMPARISONS_MAX
-    }
-
-    fn needs_new_snapshot(&self, guard_keys: &GuardKeys) -> bool {
-        let may_move = !self.is_snapshot_fixed && self.read_bytes() == 0;
-        may_move
-            && self
-                .guard
-                .as_ref()
-                .is_some_and(|key| guard_keys.contains(key))
-    }
+    /// Whether the program has the snapshot or its timestamp. It can then read there with any
+    /// client, in any process.
+    is_shared: bool,
+    reads: Reads,
 }
 
 impl ReadCheck {
@@ -73,30 +51,22 @@ impl ReadCheck {
     pub(super) fn install(
         txn: &Transaction,
         client: Arc<TransactionClient>,
-        guard_keys: Arc<GuardKeys>,
         request_timeout: Duration,
     ) -> Arc<Self> {
         let check = Arc::new(ReadCheck {
+            txn: txn.clone(),
+            txn_for_program: OnceLock::new(),
             client,
-            guard_keys,
             request_timeout,
             state: Mutex::new(CheckState {
                 snapshot: txn.snapshot(),
-                is_snapshot_fixed: false,
-                values: ReadSet::default(),
-                existence: ReadSet::default(),
-                conflict: None,
-                guard: None,
-                unchanged_bytes: 0,
-                comparisons: 0,
+                is_shared: false,
+                reads: Reads::default(),
             }),
         });
         // Weak, so that the check ends with the layer's transaction, as in `into_native`.
         let weak = Arc::downgrade(&check);
-        let may_fail = move || {
-            weak.upgrade()
-                .is_some_and(|it| it.state().compares_in_lock_call())
-        };
+        let may_fail = move || weak.upgrade().is_some_and(|it| it.may_fail());
         let weak = Arc::downgrade(&check);
         txn.check_lock_conflicts(may_fail, move |conflict| match weak.upgrade() {
             Some(check) => Box::pin(async move { check.on_conflict(conflict).await }),
@@ -105,121 +75,120 @@ impl ReadCheck {
         check
     }
 
-    /// Keeps the reads at their present timestamp.
-    pub(super) fn fix_snapshot(&self) {
-        self.state().is_snapshot_fixed = true;
-    }
-
-    /// Takes a new snapshot for the first read, if the transaction has waited for a
-    /// [guard key](GuardKeys). The program then reads what its retry would read.
-    pub(super) async fn before_read(&self, txn: &Transaction) -> Result<()> {
-        if self.state().needs_new_snapshot(&self.guard_keys) {
-            txn.set_read_timestamp(self.client.current_timestamp().boxed().await?)?;
-            let mut state = self.state();
-            state.snapshot = txn.snapshot();
-            state.guard = None;
-            // A dropped lock call may have met a commit since the timestamp was requested.
-            if txn.for_update_timestamp() <= txn.read_timestamp() {
-                state.conflict = None;
-            }
-        }
-        Ok(())
-    }
-
-    pub(super) fn record_keys(&self, txn: &Transaction, keys: &[Key], detail: Detail) {
-        self.record(txn, detail, |reads| {
-            let own_writes = txn.buffer();
-            keys.iter().for_each(|key| reads.add_key(key, &own_writes));
-        });
-    }
-
-    pub(super) fn record_range(&self, txn: &Transaction, range: KeyRange, detail: Detail) {
-        self.record(txn, detail, |reads| reads.add_range(range, &txn.buffer()));
-    }
-
-    fn record(&self, txn: &Transaction, detail: Detail, add: impl FnOnce(&mut ReadSet)) {
+    /// Returns the timestamp of the snapshot, which stays there from now on.
+    pub(super) fn share_snapshot(&self) -> Timestamp {
         let mut state = self.state();
-        // A program that moves the timestamp with the native API chooses its own isolation.
-        let is_of_snapshot = txn.read_timestamp() == state.snapshot.timestamp();
-        if is_of_snapshot && state.read_bytes() <= READ_BYTES_MAX {
-            add(match detail {
-                Detail::Existence => &mut state.existence,
-                Detail::Value => &mut state.values,
-            });
-        }
+        state.is_shared = true;
+        state.snapshot.timestamp()
     }
 
-    async fn on_conflict(&self, conflict: WriteConflict) -> Result<()> {
-        let mut unchanged_bytes = 0;
-        if self.state().compares_in_lock_call() {
-            unchanged_bytes = self.require_unchanged(&conflict).await?;
-        }
+    /// Returns the native transaction. Its plain reads are not recorded, so they
+    /// [share the snapshot](Self::share_snapshot).
+    pub(super) fn native_for_program(self: &Arc<Self>) -> &Transaction {
+        self.txn_for_program.get_or_init(|| {
+            let weak = Arc::downgrade(self);
+            let on_read = move || _ = weak.upgrade().map(|it| it.share_snapshot());
+            self.txn.reporting_reads(on_read)
+        })
+    }
+
+    /// The timestamp of the snapshot.
+    pub(super) fn timestamp(&self) -> Timestamp {
+        self.state().snapshot.timestamp()
+    }
+
+    /// Whether a read has found a value of the key, also before the snapshot has moved.
+    pub(super) fn has_cached_value(&self, key: &Key) -> bool {
+        self.state().snapshot.has_cached_value(key)
+    }
+
+    /// Records a read that began when the snapshot had the timestamp `at`. Returns `false` if the
+    /// snapshot has moved since, so that the read must be repeated.
+    pub(super) fn record(
+        &self,
+        at: Timestamp,
+        detail: Detail,
+        add: impl FnOnce(&mut ReadSet, &MemBuffer),
+    ) -> bool {
+        let own_writes = self.txn.buffer();
         let mut state = self.state();
-        if state.read_bytes() == 0 {
-            state.guard = Some(conflict.key.clone());
+        if state.snapshot.timestamp() != at {
+            return false;
         }
-        state.conflict = Some(conflict);
-        state.unchanged_bytes = unchanged_bytes;
-        Ok(())
+        if !self.has_own_isolation(&state) && state.reads.added_bytes() <= READ_BYTES_MAX {
+            add(state.reads.with_detail(detail), &own_writes);
+        }
+        true
     }
 
-    /// The conflict of an earlier lock call, if there are reads that it has not checked.
-    fn unchecked_conflict(&self) -> Option<WriteConflict> {
+    /// Records a key whose insertion TiKV has refused. The key is not locked.
+    pub(super) fn record_duplicate(&self, key: &Key) {
+        let own_writes = self.txn.buffer();
+        let mut state = self.state();
+        if state.reads.added_bytes() <= READ_BYTES_MAX {
+            // A copy, since the key of an error would keep its whole response in memory.
+            let key = key[..].into();
+            state.reads.duplicates.add_key(&key, &own_writes);
+        }
+    }
+
+    /// Whether the program has moved the read timestamp with the native API. It has then chosen
+    /// what its later reads see, and those are neither checked nor moved.
+    fn has_own_isolation(&self, state: &CheckState) -> bool {
+        self.txn.read_timestamp() != state.snapshot.timestamp()
+    }
+
+    fn knows_all_reads(&self, state: &CheckState) -> bool {
+        let has_other_reads = state.is_shared && !self.has_own_isolation(state);
+        !has_other_reads && state.reads.added_bytes() <= READ_BYTES_MAX
+    }
+
+    fn may_fail(&self) -> bool {
         let state = self.state();
-        let has_unchecked_reads = state.read_bytes() > state.unchanged_bytes;
-        state.conflict.clone().filter(|_| has_unchecked_reads)
+        state.reads.added_bytes() > 0 || !self.knows_all_reads(&state)
     }
 
-    /// Fails with the [unchecked conflict](Self::unchecked_conflict) if a read has changed.
-    pub(super) async fn before_commit(&self) -> Result<()> {
-        if let Some(conflict) = self.unchecked_conflict() {
-            self.require_unchanged(&conflict).boxed().await?;
-        }
-        Ok(())
-    }
-
-    /// The same, before an insertion fails. Its key may come from an outdated read, and programs do
-    /// not retry after that error.
-    pub(super) async fn before_duplicate(&self) -> Result<()> {
-        if self.state().compares_in_lock_call() {
-            self.before_commit().await?;
-        }
-        Ok(())
-    }
-
-    /// Returns the size of the reads if they are known to be unchanged. A failure to read them is
-    /// the conflict too, since that is the error which the program expects here.
-    async fn require_unchanged(&self, conflict: &WriteConflict) -> Result<usize> {
-        let bytes = self.state().read_bytes();
+    /// A failure to repeat the reads is the conflict too, since that is the error which the program
+    /// expects here.
+    async fn on_conflict(&self, conflict: WriteConflict) -> Result<()> {
         // Other transactions may be waiting for the locks, so the whole comparison has a timeout.
         let runtime = self.client.runtime();
         let timeout = pin!(runtime.sleep(self.request_timeout));
-        let is_unchanged = match select(pin!(self.are_reads_unchanged()), timeout).await {
-            Either::Left((compared, _)) => compared == Ok(true),
-            Either::Right(_) => false,
-        };
-        let mut state = self.state();
-        if is_unchanged {
-            state.comparisons += 1;
-            return Ok(bytes);
+        match select(pin!(self.move_snapshot()), timeout).await {
+            Either::Left((Ok(true), _)) => Ok(()),
+            _ => Err(tikv::Error::WriteConflict(conflict.into())),
         }
-        if let Some(key) = &state.guard {
-            self.guard_keys.insert(key);
-        }
-        Err(tikv::Error::WriteConflict(conflict.clone().into()))
     }
 
-    async fn are_reads_unchanged(&self) -> Result<bool> {
-        if self.state().read_bytes() > READ_BYTES_MAX {
-            return Ok(false);
+    /// Moves the transaction to a new snapshot. Returns `false` if a read may have changed there.
+    async fn move_snapshot(&self) -> Result<bool> {
+        loop {
+            let (old, reads) = {
+                let state = self.state();
+                if !self.knows_all_reads(&state) {
+                    return Ok(false);
+                }
+                (state.snapshot.clone(), state.reads.clone())
+            };
+            let new = self.client.snapshot().await?;
+            let comparison = Comparison { old, new };
+            if !comparison.is_unchanged(&reads).await? {
+                return Ok(false);
+            }
+
+            // If the lock call was dropped, the program may have read more meanwhile.
+            let mut state = self.state();
+            if state.reads.added_bytes() > reads.added_bytes() || !self.knows_all_reads(&state) {
+                continue;
+            }
+            // The check of a concurrent call may have taken a later snapshot.
+            let is_later = comparison.new.timestamp() > state.snapshot.timestamp();
+            if is_later && !self.has_own_isolation(&state) {
+                self.txn.set_read_timestamp(comparison.new.timestamp())?;
+                state.snapshot = comparison.new;
+            }
+            return Ok(true);
         }
-        let new = self.client.snapshot().await?;
-        let old = self.state().snapshot.clone();
-        let values = self.state().values.clone();
-        let existence = self.state().existence.clone();
-        let comparison = Comparison { old, new };
-        Ok(comparison.agrees_on(&values, Detail::Value).await?
-            && comparison.agrees_on(&existence, Detail::Existence).await?)
     }
 
     fn state(&self) -> MutexGuard<'_, CheckState> {

@@ -16,7 +16,30 @@ pub(super) enum Detail {
     Value,
 }
 
-/// The reads of one [`Detail`].
+/// All that a transaction has learnt about keys that it has not locked.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Reads {
+    pub(super) values: ReadSet,
+    pub(super) existence: ReadSet,
+    /// The keys of refused insertions. They had a value then, though maybe not in the snapshot.
+    pub(super) duplicates: ReadSet,
+}
+
+impl Reads {
+    pub(super) fn with_detail(&mut self, detail: Detail) -> &mut ReadSet {
+        match detail {
+            Detail::Existence => &mut self.existence,
+            Detail::Value => &mut self.values,
+        }
+    }
+
+    /// The approximate size of the keys and ranges. It grows with each read of something new.
+    pub(super) fn added_bytes(&self) -> usize {
+        self.values.added_bytes + self.existence.added_bytes + self.duplicates.added_bytes
+    }
+}
+
+/// The reads of one kind.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReadSet {
     keys: BTreeSet<Key>,
@@ -87,10 +110,5 @@ impl ReadSet {
 
     pub(super) fn is_hidden(&self, key: &Key) -> bool {
         self.hidden.contains(key)
-    }
-
-    /// The approximate size of the keys and ranges. It grows with each read of something new.
-    pub(super) fn added_bytes(&self) -> usize {
-        self.added_bytes
     }
 }

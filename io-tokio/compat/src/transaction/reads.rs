@@ -2,30 +2,28 @@
 
 use std::vec::IntoIter;
 
-use super::read_check::ReadCheck;
 use super::read_set::Detail;
+use super::reader::{LockRetries, Reader};
 use crate::error::Result;
 use crate::kv::{Key, KvPair, Value, found, native_key, native_keys, owned};
 use crate::range::{BoundRange, native_range};
 use crate::scan;
 
-/// Writes the reads of a type that has `reader`, which returns the native object, and `read_check`.
+/// Writes the reads of a type whose `reader` returns the native object and a [`Reader`].
 macro_rules! reads {
     () => {
         /// Reads the value of a key.
         pub async fn get(&mut self, key: impl Into<Key>) -> Result<Option<Value>> {
-            let key = native_key(key);
-            let value = self.reader().await?.get(&key).await?;
-            self.record_keys(&[key], Detail::Value);
-            Ok(owned(value))
+            let ((native, reader), keys) = (self.reader()?, [native_key(key)]);
+            let read = || native.get(&keys[0]);
+            reader.keys(&keys, Detail::Value, read).await.map(owned)
         }
 
         /// Returns whether a key has a value.
         pub async fn key_exists(&mut self, key: impl Into<Key>) -> Result<bool> {
-            let key = native_key(key);
-            let exists = self.reader().await?.key_exists(&key).await?;
-            self.record_keys(&[key], Detail::Existence);
-            Ok(exists)
+            let ((native, reader), keys) = (self.reader()?, [native_key(key)]);
+            let read = || native.key_exists(&keys[0]);
+            reader.keys(&keys, Detail::Existence, read).await
         }
 
         /// Reads many keys. Returns those that have a value, in key order.
@@ -33,9 +31,9 @@ macro_rules! reads {
             &mut self,
             keys: impl IntoIterator<Item = impl Into<Key>>,
         ) -> Result<IntoIter<KvPair>> {
-            let keys = native_keys(keys);
-            let values = self.reader().await?.batch_get(&keys).await?;
-            self.record_keys(&keys, Detail::Value);
+            let ((native, reader), keys) = (self.reader()?, native_keys(keys));
+            let read = || native.batch_get(&keys);
+            let values = reader.keys(&keys, Detail::Value, read).await?;
             Ok(found(&keys, values).into_iter())
         }
 
@@ -71,12 +69,6 @@ macro_rules! reads {
             Reverse,
             "last `limit` keys of a range, descending"
         );
-
-        fn record_keys(&self, keys: &[tikv::Key], detail: Detail) {
-            if let Some((check, txn)) = self.read_check() {
-                check.record_keys(txn, keys, detail);
-            }
-        }
     };
     ($name:ident, $collect:ident, $Row:ty, $detail:ident, $order:ident, $rows:literal) => {
         #[doc = concat!("Reads the ", $rows, ".")]
@@ -85,13 +77,11 @@ macro_rules! reads {
             range: impl Into<BoundRange>,
             limit: u32,
         ) -> Result<IntoIter<$Row>> {
-            let range = native_range(range);
+            let ((native, reader), range) = (self.reader()?, native_range(range));
             let order = scan::Order::$order;
-            let scan = order.apply(self.reader().await?.scan(&range));
-            let rows = scan::$collect(scan, limit).await?;
-            if let Some((check, txn)) = self.read_check() {
-                check.record_range(txn, order.covered(range, &rows, limit), Detail::$detail);
-            }
+            let read = || scan::$collect(order.apply(native.scan(&range)), limit);
+            let covered = |rows: &Vec<$Row>| order.covered(range.clone(), rows, limit);
+            let rows = reader.range(covered, Detail::$detail, read).await?;
             Ok(rows.into_iter())
         }
     };
@@ -100,32 +90,42 @@ pub(super) use reads;
 
 /// A read-only view of the data at one timestamp, over a [`tikv::Snapshot`].
 #[derive(Debug)]
-pub struct Snapshot(tikv::Snapshot);
+pub struct Snapshot {
+    native: tikv::Snapshot,
+    lock_retries: Option<LockRetries>,
+}
 
 impl From<tikv::Snapshot> for Snapshot {
     fn from(native: tikv::Snapshot) -> Self {
-        Self(native)
+        Self::new(native, None)
     }
 }
 
 impl Snapshot {
+    pub(super) fn new(native: tikv::Snapshot, lock_retries: Option<LockRetries>) -> Self {
+        Self {
+            native,
+            lock_retries,
+        }
+    }
+
     reads!();
 
     /// Returns the native snapshot.
     pub fn native(&self) -> &tikv::Snapshot {
-        &self.0
+        &self.native
     }
 
     /// Converts into the native snapshot.
     pub fn into_native(self) -> tikv::Snapshot {
-        self.0
+        self.native
     }
 
-    async fn reader(&self) -> Result<&tikv::Snapshot> {
-        Ok(&self.0)
-    }
-
-    fn read_check(&self) -> Option<(&ReadCheck, &tikv::Transaction)> {
-        None
+    fn reader(&self) -> Result<(&tikv::Snapshot, Reader<'_>)> {
+        let reader = Reader {
+            check: None,
+            lock_retries: self.lock_retries.as_ref(),
+        };
+        Ok((&self.native, reader))
     }
 }

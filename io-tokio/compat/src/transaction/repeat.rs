@@ -5,8 +5,10 @@
 //! if any was committed since the failed one began, which is the rule of an optimistic commit.
 
 use tikv::buffer::merge::Overlay;
-use tikv::error::ConflictReason;
-use tikv::{Error, Key, Result, Transaction, TransactionClient};
+use tikv::error::{ConflictReason, WriteConflict};
+use tikv::{Error, Key, Result, Timestamp, Transaction, TransactionClient};
+
+use super::options::TransactionOptions;
 
 /// Gives the writes and locks of `failed`, which is rolled back, to the pessimistic `new`.
 pub(super) async fn take_over(
@@ -42,6 +44,28 @@ pub(super) async fn take_over(
         }
     }
     Ok(())
+}
+
+/// Turns the errors that only the locks of a new attempt can cause into write conflicts. A program
+/// does not expect them from the commit of `first`, and would stop retrying.
+pub(super) fn as_error_of_commit(
+    error: Error,
+    first: &Transaction,
+    options: &TransactionOptions,
+) -> Error {
+    let (key, other) = match &error {
+        Error::Deadlock(deadlock) => (deadlock.key.clone(), deadlock.held_by),
+        // A lock was lost, and another transaction has written its key. TiKV does not say which.
+        Error::Restart { message }
+            if message.contains("PessimisticLock") && !options.is_pessimistic() =>
+        {
+            (keys_of(first).pop().unwrap_or_default(), Timestamp::ZERO)
+        }
+        _ => return error,
+    };
+    let mut conflict = WriteConflict::new(key, first.start_timestamp(), other);
+    conflict.reason = ConflictReason::Optimistic;
+    Error::WriteConflict(conflict.into())
 }
 
 /// The keys that a transaction writes or locks.

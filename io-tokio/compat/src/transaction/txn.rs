@@ -11,10 +11,10 @@ use tikv::buffer::merge::Overlay;
 
 use super::drop_check;
 use super::ending::{Context, Ending};
-use super::guard_keys::GuardKeys;
 use super::options::TransactionOptions;
 use super::read_check::ReadCheck;
 use super::read_set::Detail;
+use super::reader::{LockRetries, Reader};
 use super::reads::reads;
 use crate::error::{Call, Error, Result, pd_error};
 use crate::kv::{Key, KvPair, Value, found, native_key, native_keys, owned};
@@ -54,20 +54,23 @@ impl Mutation {
 /// have not seen. Read with [`get_for_update`](Self::get_for_update) to prevent that.
 ///
 /// In `tikv-client`, a lock call fails with a conflict if it has waited for another transaction, or
-/// if another commits its key first. Here it continues only if the results of the transaction's
-/// plain reads are unchanged. After a read that has bypassed a lock, earlier commits of the key
-/// count too. The commit checks later reads, and fails with the same error. Reads that cannot be
-/// repeated within the request timeout count as changed, as do about half a million keys or more.
-/// After eight successful checks, only the commit makes another.
+/// if another commits its key first. The program then begins again. Here the call repeats the
+/// transaction's plain reads in a new snapshot. If their results are unchanged, it continues, and
+/// later reads use that snapshot. It fails as in `tikv-client` in these cases:
 ///
-/// A client remembers the keys for which transactions have waited before their first plain read,
-/// and then failed. So that retries succeed, a transaction that has waited for such a key takes its
-/// snapshot at its first read, unless [`start_timestamp`](Self::start_timestamp) or
-/// [`native`](Self::native) was called.
+/// - A result has changed.
+/// - The program may have read in other ways. That is assumed once it has called
+///   [`start_timestamp`](Self::start_timestamp), or has read through [`native`](Self::native).
+/// - The reads cannot be repeated within the request timeout, or have half a million keys or more.
+///
+/// If that call was dropped, the next call that locks a key returns its conflict.
 #[derive(Debug)]
 pub struct Transaction {
     context: Context,
     ending: Ending,
+    /// Set if the transaction is pessimistic.
+    read_check: Option<Arc<ReadCheck>>,
+    lock_retries: Option<LockRetries>,
     /// Whether a lock call was dropped or its region has failed it, so that a removal may hang.
     may_removal_hang: AtomicBool,
 }
@@ -77,16 +80,15 @@ impl Transaction {
         native: tikv::Transaction,
         client: Arc<tikv::TransactionClient>,
         options: TransactionOptions,
-        guard_keys: &Arc<GuardKeys>,
         request_timeout: Duration,
     ) -> Self {
         drop_check::on_begin();
-        let check_reads =
-            || ReadCheck::install(&native, client.clone(), guard_keys.clone(), request_timeout);
+        let check_reads = || ReadCheck::install(&native, client.clone(), request_timeout);
         Self {
             ending: Ending::new(&native),
+            read_check: options.is_pessimistic().then(check_reads),
+            lock_retries: LockRetries::of(&options, &client),
             context: Context {
-                reads: options.is_pessimistic().then(check_reads),
                 native,
                 client,
                 options,
@@ -102,28 +104,36 @@ impl Transaction {
     /// Returns the native transaction. Its reads and writes are part of this one; to end it, use
     /// this one or [`into_native`](Self::into_native).
     ///
-    /// Its reads are not [checked after a conflict](Self#plain-reads-in-a-pessimistic-transaction).
+    /// Once the program has made a plain read with it, or has taken its snapshot or timestamps, a
+    /// [lock call that waits](Self#plain-reads-in-a-pessimistic-transaction) fails with a conflict.
     /// After this call, a [commit](Self::commit) that has failed cannot be repeated.
     pub fn native(&self) -> &tikv::Transaction {
         self.context.is_native_used.store(true, Relaxed);
-        self.fix_snapshot();
-        &self.context.native
+        match &self.read_check {
+            Some(check) => check.native_for_program(),
+            None => &self.context.native,
+        }
     }
 
-    /// Converts into the native transaction, which has no drop check, and no check of plain reads.
+    /// Converts into the native transaction, which has no drop check.
     ///
-    /// **Its commit does not check those that were made before this call either**, so it can
-    /// overwrite the commit for which a lock call has waited. Read with `get_for_update`.
+    /// **Its lock calls report no conflict after a wait**, so a write that depends on a plain read
+    /// can overwrite the holder's commit. Read with `get_for_update`.
     pub fn into_native(mut self) -> tikv::Transaction {
         self.ending.hand_over();
         self.context.native.clone()
     }
 
-    /// Returns the timestamp at which it began. It also reads there, unless an earlier read has
-    /// [taken a new snapshot](Self#plain-reads-in-a-pessimistic-transaction).
+    /// Returns the timestamp at which it reads.
+    ///
+    /// That is the one at which it began, unless a lock call has already waited and
+    /// [taken a new snapshot](Self#plain-reads-in-a-pessimistic-transaction). It does not change
+    /// after this call: a lock call that waits then fails with a conflict, as in `tikv-client`.
     pub fn start_timestamp(&self) -> Timestamp {
-        self.fix_snapshot();
-        self.context.native.start_timestamp().into()
+        match &self.read_check {
+            Some(check) => check.share_snapshot().into(),
+            None => self.context.native.start_timestamp().into(),
+        }
     }
 
     /// Fetches a new timestamp from PD, as in SurrealDB's fork of `tikv-client`.
@@ -189,15 +199,18 @@ impl Transaction {
         let has_value = match own_write {
             Overlay::Value(_) => true,
             Overlay::Deleted => false,
-            Overlay::Unknown => native.snapshot().has_cached_value(&key),
+            Overlay::Unknown => {
+                let was_compared = |check: &Arc<ReadCheck>| check.has_cached_value(&key);
+                native.snapshot().has_cached_value(&key)
+                    || self.read_check.as_ref().is_some_and(was_compared)
+            }
         };
         if has_value {
-            self.before_duplicate().await?;
             return Err(Error::DuplicateKeyInsertion);
         }
         let inserted = self.run_lock_call(native.insert(key, value.into())).await;
-        if matches!(inserted, Err(tikv::Error::KeyExists { .. })) {
-            self.before_duplicate().await?;
+        if let (Err(tikv::Error::KeyExists { key }), Some(check)) = (&inserted, &self.read_check) {
+            check.record_duplicate(key);
         }
         self.map_lock_error(inserted)
     }
@@ -236,12 +249,13 @@ impl Transaction {
     /// Commits all writes atomically. Returns the commit timestamp, or `None` if nothing was
     /// written or locked.
     ///
-    /// A write conflict is a key error with `conflict`, in [`Error::MultipleKeyErrors`]. If a
-    /// [plain read has changed](Self#plain-reads-in-a-pessimistic-transaction), that is wrapped in
-    /// [`Error::PessimisticLockError`]. After [`Error::UndeterminedError`], the transaction may be
-    /// committed now or later. After any other error nothing is written, and its locks are removed.
+    /// A write conflict is a key error with `conflict`, in [`Error::MultipleKeyErrors`]. After
+    /// [`Error::UndeterminedError`], the transaction may be committed now or later. After any other
+    /// error nothing is written, and its locks are removed.
     ///
-    /// If the future is dropped, the commit stops. A request that it has sent may still commit.
+    /// If the future is dropped, the commit stops. A request that it has sent may still commit. A
+    /// pessimistic transaction keeps its locks for another second, unless it is dropped or rolled
+    /// back, and a call within that time resumes the commit.
     ///
     /// After a drop, an undetermined outcome or a temporary failure, the call can be repeated. The
     /// writes take effect at most once, after about four more round trips. It then fails with a
@@ -299,29 +313,12 @@ impl Transaction {
         Ok(())
     }
 
-    async fn reader(&self) -> Result<&tikv::Transaction> {
-        let native = self.ensure_open()?;
-        if let Some(check) = &self.context.reads {
-            check.before_read(native).await.map_err(pd_error)?;
-        }
-        Ok(native)
-    }
-
-    fn fix_snapshot(&self) {
-        if let Some(check) = &self.context.reads {
-            check.fix_snapshot();
-        }
-    }
-
-    async fn before_duplicate(&self) -> Result<()> {
-        match &self.context.reads {
-            Some(check) => self.map_lock_error(check.before_duplicate().await),
-            None => Ok(()),
-        }
-    }
-
-    fn read_check(&self) -> Option<(&ReadCheck, &tikv::Transaction)> {
-        Some((self.context.reads.as_deref()?, &self.context.native))
+    fn reader(&self) -> Result<(&tikv::Transaction, Reader<'_>)> {
+        let reader = Reader {
+            check: self.read_check.as_deref(),
+            lock_retries: self.lock_retries.as_ref(),
+        };
+        Ok((self.ensure_open()?, reader))
     }
 
     /// Runs a call that may lock one key.

@@ -95,9 +95,11 @@ impl Clients {
                 if how.contains(&"abort_on_error") {
                     self.aborting.borrow_mut().insert(name.into());
                 }
-                let start = txn.start_timestamp();
-                self.servers.name(start.version(), name);
-                self.timestamps.borrow_mut().insert(name.into(), start);
+                if !how.contains(&"unnamed") {
+                    let start = txn.start_timestamp();
+                    self.servers.name(start.version(), name);
+                    self.timestamps.borrow_mut().insert(name.into(), start);
+                }
                 let mut transactions = self.transactions.borrow_mut();
                 transactions.insert(name.into(), Rc::new(txn.into()));
             }
@@ -299,7 +301,7 @@ fn options(words: &[&str]) -> TransactionOptions {
     let one_retry = Backoff::no_jitter_backoff(2, 2, 1);
     let base = base.drop_check(CheckLevel::None);
     words.iter().fold(base, |options, word| match *word {
-        "optimistic" | "pessimistic" | "abort_on_error" => options,
+        "optimistic" | "pessimistic" | "abort_on_error" | "unnamed" => options,
         "async" => options.use_async_commit(),
         "1pc" => options.try_one_pc(),
         "read_only" => options.read_only(),

@@ -41,12 +41,15 @@ fn script(read: &str, lock: &str, reads_first: bool) -> String {
     } else {
         [lock, read]
     };
+    // A script does not branch. So if it reads after the wait, it takes its start timestamp, and
+    // the lock call fails on both clients.
+    let unnamed = if reads_first { " unnamed" } else { "" };
     format!(
         "cluster split=h
         write item 1
         connect
         begin first pessimistic abort_on_error
-        begin second pessimistic abort_on_error
+        begin second pessimistic abort_on_error{unnamed}
         first lock_keys guard
         first batch_mutate item=-,owner=first
         {earlier}

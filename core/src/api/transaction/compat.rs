@@ -1,0 +1,81 @@
+//! The hidden methods with which `tikv-client-compat` gives a transaction the behaviour that it has
+//! in `tikv-client`.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+
+use super::Transaction;
+use crate::base::{Result, WriteConflict};
+use crate::commit::control::CommitControl;
+use crate::txn::pessimistic::ConflictCheck;
+
+impl Transaction {
+    /// Runs `check` in each pessimistic lock call that has waited for another transaction, or that
+    /// finds a concurrent commit. Its error fails the call, which then releases its locks. If that
+    /// call was dropped, the next one fails. `may_fail` returns whether that is possible at present.
+    ///
+    /// Only the first call of this has an effect.
+    #[doc(hidden)]
+    pub fn check_lock_conflicts(
+        &self,
+        may_fail: impl Fn() -> bool + Send + Sync + 'static,
+        check: impl Fn(WriteConflict) -> BoxFuture<'static, Result<()>> + Send + Sync + 'static,
+    ) {
+        if let Some(locks) = self.inner.written.locks() {
+            let new = || Box::new(ConflictCheck::new(Box::new(may_fail), Box::new(check)));
+            locks.conflict_check.get_or_init(new);
+        }
+    }
+
+    /// Returns a clone that calls `on_read` before each plain read, and before it returns its
+    /// snapshot or a timestamp of it. Call this after `check_lock_conflicts`.
+    #[doc(hidden)]
+    pub fn reporting_reads(&self, on_read: impl Fn() + Send + Sync + 'static) -> Transaction {
+        if let Some(check) = self.conflict_check() {
+            check.on_read.get_or_init(|| Box::new(on_read));
+        }
+        Transaction {
+            reports_reads: true,
+            ..self.clone()
+        }
+    }
+
+    /// Returns a function that stops the commit, which then sends no more requests that may commit.
+    /// Unless an earlier request succeeds, the commit fails as
+    /// [`DeadlineExceeded`](crate::Error::DeadlineExceeded), or is undetermined. Call this before
+    /// the commit.
+    #[doc(hidden)]
+    pub fn commit_stopper(&self) -> impl Fn() + Send + Sync + use<> {
+        let control = self.commit_control();
+        move || control.stop()
+    }
+
+    /// Returns a function that pauses the commit with `true`, and resumes it with `false`. A paused
+    /// commit sends nothing and keeps its locks, and stops after a second. Call this before the
+    /// commit.
+    #[doc(hidden)]
+    pub fn commit_pauser(&self) -> impl Fn(bool) + Send + Sync + use<> {
+        let control = self.commit_control();
+        move |is_paused| control.set_paused(is_paused)
+    }
+
+    fn commit_control(&self) -> Arc<CommitControl> {
+        let mut options = self.inner.options.lock();
+        options.hooks.control.get_or_insert_default().clone()
+    }
+
+    fn conflict_check(&self) -> Option<&ConflictCheck> {
+        Some(self.inner.written.locks()?.conflict_check.get()?)
+    }
+
+    /// Calls the function of [`reporting_reads`](Self::reporting_reads), if this is such a clone.
+    /// That function may wait for a thread that moves the read timestamp, so hold no lock.
+    pub(super) fn report_read(&self) {
+        if self.reports_reads
+            && let Some(on_read) = self.conflict_check().and_then(|it| it.on_read.get())
+        {
+            on_read();
+        }
+    }
+}

@@ -1,0 +1,273 @@
+//! A lock call that has waited continues in a new snapshot, or fails as in `tikv-client`.
+//!
+//! `unlocked_reads` has the comparison of the reads. `tests/peers/tests/programs` tries all small
+//! programs, and this file has what those can't do.
+
+use tikv_client::{Error, Result, Timestamp, TimestampExt};
+use tikv_client::{TransactionClient, TransactionOptions as Options};
+use tikv_mock::Failure;
+use tikv_tests::kit::{Requests, fail_for_key, fail_once};
+use tokio::time::{sleep, timeout};
+
+use super::unlocked_reads::{LOCK_CALLS, assert_conflict, behind_writer, lock_guard, pessimistic};
+use super::{SECOND, begin, key, start};
+
+async fn value_at(client: &TransactionClient, at: Timestamp, name: &str) -> Result<Vec<u8>> {
+    let mut snapshot = client.snapshot(at, Options::default());
+    Ok(snapshot.get(key(name)).await?.unwrap())
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_after_each_lock_call_that_waited_see_the_holders_commit() -> Result<()> {
+    for call in LOCK_CALLS {
+        for has_read in [false, true] {
+            let (tikv, client) = start().await;
+            let mut txn = pessimistic(&client).await;
+            if has_read {
+                txn.get(key("a")).await?;
+            }
+            behind_writer(&client, "b=2", lock_guard(&mut txn, call)).await?;
+            assert_eq!(txn.get(key("b")).await?.unwrap(), b"2", "{call}");
+            let other_client = tikv.client().await?.into();
+            let at = txn.start_timestamp();
+            assert_eq!(value_at(&other_client, at.clone(), "b").await?, b"2");
+            assert!(txn.commit().await?.unwrap().version() > at.version());
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_call_that_waited_fails_if_the_program_may_have_read_in_other_ways() -> Result<()> {
+    for way in 0..7 {
+        let (_tikv, client) = start().await;
+        let mut txn = pessimistic(&client).await;
+        match way {
+            0 => _ = txn.start_timestamp(),
+            1 => _ = txn.native().start_timestamp(),
+            2 => _ = txn.native().read_timestamp(),
+            3 => _ = txn.native().snapshot(),
+            4 => _ = txn.native().get("b").await?,
+            5 => _ = txn.native().clone().batch_get(["b"]).await?,
+            _ => _ = txn.native().scan(..).count().await?,
+        }
+        let locked = behind_writer(&client, "b=2", lock_guard(&mut txn, "put")).await;
+        assert_conflict(locked.unwrap_err());
+        // As in `tikv-client`, the program may go on in its snapshot.
+        lock_guard(&mut txn, "put").await?;
+        assert_eq!(txn.get(key("b")).await?.unwrap(), b"1", "{way}");
+        txn.commit().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn native_calls_without_plain_reads_wait_and_succeed() -> Result<()> {
+    let (_tikv, client) = start().await;
+    let mut txn = pessimistic(&client).await;
+    txn.native().put("a", "2").await?;
+    let native_call = async { Ok(txn.native().get_for_update("b").await?) };
+    assert_eq!(
+        behind_writer(&client, "b=2", native_call).await?.unwrap(),
+        "2"
+    );
+    behind_writer(&client, "c=2", lock_guard(&mut txn, "put")).await?;
+    assert_eq!(txn.native().get("c").await?.unwrap(), "2");
+    txn.commit().await.map(drop)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_timestamp_that_the_program_has_set_stays() -> Result<()> {
+    let (_tikv, client) = start().await;
+    let mut txn = pessimistic(&client).await;
+    let now = client.native().current_timestamp().await?;
+    txn.native().set_read_timestamp(now)?;
+    txn.native().get("b").await?;
+    behind_writer(&client, "b=2", lock_guard(&mut txn, "put")).await?;
+    assert_eq!(txn.get(key("b")).await?.unwrap(), b"1");
+    txn.commit().await.map(drop)
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_waiters_of_a_guard_key_commit() -> Result<()> {
+    let (tikv, client) = start().await;
+    let increment = async || {
+        let mut txn = pessimistic(&client).await;
+        lock_guard(&mut txn, "lock_keys").await?;
+        let count = txn.get(key("count")).await?.map_or(0, |it| it[0]);
+        sleep(SECOND / 100).await;
+        txn.put(key("count"), vec![count + 1]).await?;
+        txn.commit().await
+    };
+    futures_util::future::try_join_all((0..32).map(|_| increment())).await?;
+    assert_eq!(tikv.get("count").unwrap()[0], 32);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_insertion_counts_as_a_read() -> Result<()> {
+    for (change, is_conflict) in [("d", true), ("d=2", false)] {
+        let (tikv, client) = start().await;
+        let mut txn = pessimistic(&client).await;
+        // The row is in neither snapshot, if the holder deletes it.
+        tikv.put("d", "1");
+        txn.insert(key("d"), "3").await.unwrap_err();
+        let locked = behind_writer(&client, change, lock_guard(&mut txn, "put")).await;
+        assert_eq!(locked.is_err(), is_conflict, "{change}");
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_that_was_read_before_a_wait_is_still_a_duplicate() -> Result<()> {
+    let (_tikv, client) = start().await;
+    let mut txn = pessimistic(&client).await;
+    txn.get(key("a")).await?;
+    behind_writer(&client, "b=2", lock_guard(&mut txn, "put")).await?;
+    let inserted = txn.insert(key("a"), "3").await;
+    assert!(matches!(inserted, Err(Error::DuplicateKeyInsertion)));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_call_returns_the_conflict_of_each_dropped_call_once() -> Result<()> {
+    for call in LOCK_CALLS {
+        for (next, pause) in [(call, 0), ("put", 0), (call, 2)] {
+            let (_tikv, client) = start().await;
+            let mut txn = pessimistic(&client).await;
+            txn.get(key("b")).await?;
+            let program = async {
+                let dropped = timeout(SECOND / 10, lock_guard(&mut txn, call)).await;
+                assert!(dropped.is_err());
+                sleep(pause * SECOND).await;
+                lock_guard(&mut txn, next).await
+            };
+            assert_conflict(
+                behind_writer(&client, "b=2", program)
+                    .await
+                    .expect_err(call),
+            );
+            lock_guard(&mut txn, next).await?;
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dropped_call_that_nobody_has_woken_is_no_conflict() -> Result<()> {
+    for call in LOCK_CALLS {
+        let (_tikv, client) = start().await;
+        let mut holder = pessimistic(&client).await;
+        lock_guard(&mut holder, "put").await?;
+        let mut txn = pessimistic(&client).await;
+        txn.start_timestamp();
+        let dropped = timeout(SECOND / 10, lock_guard(&mut txn, call)).await;
+        assert!(dropped.is_err());
+        txn.put(key("c"), "2").await?;
+        txn.commit().await?;
+    }
+    Ok(())
+}
+
+/// `tikv-client` sends the second request at once, and it waits for the holder.
+#[tokio::test(start_paused = true)]
+async fn a_commit_during_the_wait_for_a_dropped_call_is_a_conflict() -> Result<()> {
+    let (tikv, client) = start().await;
+    let mut txn = pessimistic(&client).await;
+    txn.get(key("b")).await?;
+    fail_for_key(
+        &tikv,
+        "PessimisticLock",
+        "a",
+        Failure::Delay(SECOND * 3 / 4),
+    );
+    let program = async {
+        assert!(timeout(SECOND / 10, txn.put(key("a"), "3")).await.is_err());
+        txn.put(key("b"), "3").await
+    };
+    assert_conflict(behind_writer(&client, "b=2", program).await.unwrap_err());
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_is_repeated_if_a_dropped_call_moves_the_snapshot_meanwhile() -> Result<()> {
+    let (tikv, client) = start().await;
+    let mut txn = pessimistic(&client).await;
+    fail_once(&tikv, "Get", Failure::Delay(SECOND));
+    let program = async {
+        let dropped = timeout(SECOND / 10, lock_guard(&mut txn, "put")).await;
+        assert!(dropped.is_err());
+        txn.get(key("b")).await
+    };
+    assert_eq!(behind_writer(&client, "b=2", program).await?.unwrap(), b"2");
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_during_the_check_of_a_dropped_call_is_checked_too() -> Result<()> {
+    let (tikv, client) = start().await;
+    let mut txn = pessimistic(&client).await;
+    txn.get(key("a")).await?;
+    fail_once(&tikv, "BatchGet", Failure::Delay(SECOND));
+    let program = async {
+        let dropped = timeout(SECOND / 10, lock_guard(&mut txn, "put")).await;
+        assert!(dropped.is_err());
+        sleep(SECOND).await;
+        assert_eq!(txn.get(key("b")).await?.unwrap(), b"1");
+        lock_guard(&mut txn, "put").await
+    };
+    assert_conflict(behind_writer(&client, "b=2", program).await.unwrap_err());
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_wait_for_a_commit_between_its_phases() -> Result<()> {
+    for writer in [Options::new_optimistic(), Options::new_pessimistic()] {
+        for reader in [Options::default(), Options::default().no_resolve_regions()] {
+            let (tikv, client) = start().await;
+            let mut holder = begin(&client, writer.clone()).await;
+            holder.put(key("b"), "2").await?;
+            fail_once(&tikv, "Commit", Failure::Delay(SECOND / 2));
+            let read = async {
+                sleep(SECOND / 4).await;
+                let mut txn = begin(&client, reader.clone()).await;
+                let mut snapshot = client.snapshot(txn.start_timestamp(), reader);
+                tokio::try_join!(txn.get(key("b")), snapshot.get(key("b")))
+            };
+            let (_, values) = tokio::try_join!(holder.commit(), read)?;
+            assert_eq!(values, (Some("2".into()), Some("2".into())));
+        }
+    }
+    Ok(())
+}
+
+/// The holder takes its commit timestamp after the reader has begun.
+#[tokio::test(start_paused = true)]
+async fn a_commit_that_a_read_has_waited_for_is_a_conflict() -> Result<()> {
+    let (tikv, client) = start().await;
+    let mut holder = begin(&client, Options::new_optimistic()).await;
+    holder.put(key("a"), "2").await?;
+    holder.put(key("b"), "2").await?;
+    fail_for_key(&tikv, "Prewrite", "b", Failure::Delay(SECOND / 2));
+    let increment = async {
+        sleep(SECOND / 4).await;
+        let mut txn = pessimistic(&client).await;
+        assert_eq!(txn.get(key("a")).await?.unwrap(), b"1");
+        txn.put(key("a"), "2").await
+    };
+    assert_conflict(tokio::join!(holder.commit(), increment).1.unwrap_err());
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transaction_without_contention_sends_one_request_for_each_step() -> Result<()> {
+    let (tikv, client) = start().await;
+    let requests = Requests::record(&tikv);
+    let mut txn = pessimistic(&client).await;
+    txn.get(key("a")).await?;
+    txn.put(key("a"), "2").await?;
+    txn.commit().await?;
+    let commands = ["Get", "BatchGet", "PessimisticLock", "Prewrite", "Commit"];
+    assert_eq!(commands.map(|it| requests.count(it)), [1, 0, 1, 1, 1]);
+    Ok(())
+}
