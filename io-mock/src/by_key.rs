@@ -233,7 +233,12 @@ pub(crate) fn locked_keys(cluster: &ClusterState) -> Vec<Key> {
     let is_committed = |key: &Key| {
         prewrite_lock(cluster, key).is_some_and(|lock| commit_ts(cluster, lock).is_some())
     };
-    let keys = locks.map(|(key, _)| Key::from(key.decode()));
+    let regions = cluster.regions().iter();
+    let in_memory = regions.flat_map(|region| region.memory_locks.iter());
+    let keys = locks
+        .map(|(key, _)| key)
+        .chain(in_memory.map(|(key, _)| key));
+    let keys = keys.map(|key| Key::from(key.decode()));
     keys.filter(|key| !is_committed(key)).collect()
 }
 
