@@ -231,8 +231,10 @@ fn every_method_that_changes_state_is_called_by_the_model_or_a_workload() {
     let exempt = [
         // It only restarts the delays of the application's own retry loop.
         "Backoff::reset",
-        // It is hidden, and the tests of the compatibility layer call it.
+        // These are hidden, and the tests of the compatibility layer call them.
         "Transaction::check_lock_conflicts",
+        "Transaction::continue_in",
+        "Transaction::make_unpushable",
     ];
     let core = code_of(&OF_APPLICATIONS.map(|it| format!("core/src/{it}")));
     let mut missing = changing_methods(&core);

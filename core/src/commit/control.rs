@@ -11,7 +11,7 @@ use futures_util::task::AtomicWaker;
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Signal {
+pub(super) enum CommitSignal {
     Run,
     Pause,
     /// No other signal follows it.
@@ -37,18 +37,18 @@ impl CommitControl {
         self.waker.wake();
     }
 
-    fn signal(&self) -> Signal {
+    fn signal(&self) -> CommitSignal {
         if self.is_stopped.load(Ordering::Acquire) {
-            Signal::Stop
+            CommitSignal::Stop
         } else if self.is_paused.load(Ordering::Acquire) {
-            Signal::Pause
+            CommitSignal::Pause
         } else {
-            Signal::Run
+            CommitSignal::Run
         }
     }
 
     /// Waits for another signal than `known`.
-    pub(super) fn other_than(&self, known: Signal) -> impl Future<Output = Signal> {
+    pub(super) fn other_than(&self, known: CommitSignal) -> impl Future<Output = CommitSignal> {
         poll_fn(move |cx| {
             self.waker.register(cx.waker());
             match self.signal() {

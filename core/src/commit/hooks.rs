@@ -24,7 +24,7 @@ pub(crate) struct Hooks {
     pub(crate) memory: Option<MemoryHook>,
     /// Set by group commit, and not by the application.
     pub(crate) shared_commit: Option<Arc<SharedCommit>>,
-    /// Set by `tikv-client-compat`, and not by the application.
+    /// Set by `tikv-client-compat`, and not by the application. Readers cannot push such a commit.
     pub(crate) control: Option<Arc<CommitControl>>,
 }
 

@@ -130,7 +130,8 @@ pub enum Error {
     /// An argument is invalid.
     #[error("{}", Escaped::new(.0))]
     StringError(String),
-    /// A pessimistic transaction could not lock a key. `success_keys` is always empty.
+    /// A pessimistic transaction could not lock a key. `success_keys` is always empty. A write
+    /// conflict has one of [these causes](crate::Transaction#plain-reads-in-a-pessimistic-transaction).
     #[error("PessimisticLock error: {inner:?}; cannot lock a key: {}", explanation(.inner))]
     PessimisticLockError {
         inner: Box<Error>,

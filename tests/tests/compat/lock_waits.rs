@@ -3,14 +3,15 @@
 //! `unlocked_reads` has the comparison of the reads. `tests/peers/tests/programs` tries all small
 //! programs, and this file has what those can't do.
 
-use tikv_client::{Error, Result, Timestamp, TimestampExt};
+use futures_util::future::join_all;
+use tikv_client::{Backoff, Error, Result, RetryOptions, Timestamp, TimestampExt};
 use tikv_client::{TransactionClient, TransactionOptions as Options};
 use tikv_mock::Failure;
-use tikv_tests::kit::{Requests, fail_for_key, fail_once};
-use tokio::time::{sleep, timeout};
+use tikv_tests::kit::{Requests, fail_for_key, fail_once, two_phase};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::unlocked_reads::{LOCK_CALLS, assert_conflict, behind_writer, lock_guard, pessimistic};
-use super::{SECOND, begin, key, start};
+use super::{SECOND, begin, key, key_error, lock_error, start};
 
 async fn value_at(client: &TransactionClient, at: Timestamp, name: &str) -> Result<Vec<u8>> {
     let mut snapshot = client.snapshot(at, Options::default());
@@ -86,6 +87,116 @@ async fn a_read_timestamp_that_the_program_has_set_stays() -> Result<()> {
     behind_writer(&client, "b=2", lock_guard(&mut txn, "put")).await?;
     assert_eq!(txn.get(key("b")).await?.unwrap(), b"1");
     txn.commit().await.map(drop)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_timestamp_that_the_program_sets_excuses_no_earlier_read() -> Result<()> {
+    for is_native in [false, true] {
+        let (_tikv, client) = start().await;
+        let mut txn = pessimistic(&client).await;
+        if is_native {
+            txn.native().get("b").await?;
+        } else {
+            value_at(&client, txn.start_timestamp(), "b").await?;
+        }
+        let now = client.native().current_timestamp().await?;
+        txn.native().set_read_timestamp(now)?;
+        let locked = behind_writer(&client, "b=2", lock_guard(&mut txn, "put")).await;
+        assert_conflict(locked.unwrap_err());
+    }
+    Ok(())
+}
+
+/// The native writer is between its phases while the snapshot moves.
+#[tokio::test(start_paused = true)]
+async fn a_commit_that_a_read_has_bypassed_is_a_conflict_in_the_new_snapshot_too() -> Result<()> {
+    for reads_before_writer in [false, true] {
+        let (tikv, client) = start().await;
+        let mut txn = pessimistic(&client).await;
+        let writer = client.native().begin_with(two_phase()).await?;
+        writer.put("a", "2").await?;
+        if reads_before_writer {
+            txn.get(key("a")).await?;
+        }
+        fail_for_key(&tikv, "Commit", "a", Failure::Delay(SECOND));
+        let program = async {
+            sleep(SECOND / 10).await;
+            assert_eq!(txn.get(key("a")).await?.unwrap(), b"1");
+            behind_writer(&client, "c=2", lock_guard(&mut txn, "put")).await
+        };
+        let (committed, locked) = tokio::join!(writer.commit(), program);
+        committed?;
+        locked?;
+        assert_conflict(txn.put(key("a"), "2").await.unwrap_err());
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_call_that_waited_retries_its_request_to_pd() -> Result<()> {
+    for (outage, succeeds) in [(5 * SECOND, true), (60 * SECOND, false)] {
+        let (tikv, client) = start().await;
+        let (mut holder, mut txn) = (pessimistic(&client).await, pessimistic(&client).await);
+        lock_guard(&mut holder, "put").await?;
+        let disturb = async {
+            sleep(SECOND / 2).await;
+            let _outage = tikv.stop_pd();
+            holder.rollback().await.unwrap();
+            sleep(outage).await;
+        };
+        let ((), locked) = tokio::join!(disturb, lock_guard(&mut txn, "get_for_update"));
+        match locked {
+            Ok(()) => assert!(succeeds),
+            Err(error) if succeeds => return Err(error),
+            Err(error) => assert_conflict(error),
+        }
+    }
+    Ok(())
+}
+
+/// TiKV wakes a forced request alone, and wakes no other if that one takes no lock.
+#[tokio::test(start_paused = true)]
+async fn all_insertions_that_wait_for_one_holder_end_with_its_commit() -> Result<()> {
+    for is_native in [false, true] {
+        let (_tikv, client) = start().await;
+        let insert = async || {
+            if is_native {
+                let txn = client.native().begin_pessimistic().await.unwrap();
+                let error = txn.insert("d", "3").await.unwrap_err();
+                assert!(matches!(error, tikv::Error::KeyExists { .. }), "{error}");
+            } else {
+                let mut txn = pessimistic(&client).await;
+                let error = txn.insert(key("d"), "3").await.unwrap_err();
+                assert!(key_error(lock_error(error)).already_exist.is_some());
+            }
+        };
+        let began = Instant::now();
+        let insertions = async { Ok(join_all((0..4).map(|_| insert())).await) };
+        behind_writer(&client, "d=2", insertions).await?;
+        assert!(began.elapsed() < SECOND * 6 / 10, "{:?}", began.elapsed());
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_commit_without_progress_blocks_readers_for_a_limited_time() -> Result<()> {
+    let (tikv, client) = start().await;
+    let mut patient = RetryOptions::default_pessimistic();
+    patient.region_backoff = Backoff::no_jitter_backoff(500, 500, 1_000);
+    let mut writer = begin(&client, Options::new_pessimistic().retry_options(patient)).await;
+    writer.put(key("a"), "2").await?;
+    writer.put(key("b"), "2").await?;
+    fail_for_key(&tikv, "Prewrite", "b", Failure::NotLeader);
+    let read = async {
+        sleep(45 * SECOND).await;
+        let mut txn = pessimistic(&client).await;
+        timeout(SECOND, txn.get(key("a"))).await.unwrap()
+    };
+    tokio::select! {
+        committed = writer.commit() => panic!("{committed:?}"),
+        value = read => assert_eq!(value?.unwrap(), b"1"),
+    }
+    Ok(())
 }
 
 #[tokio::test(start_paused = true)]

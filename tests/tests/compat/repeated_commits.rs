@@ -226,6 +226,22 @@ async fn a_repeated_commit_does_not_wait_for_the_locks_of_a_dropped_one() -> Res
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_repeated_commit_that_is_dropped_at_any_request_leaves_no_locks() -> Result<()> {
+    for command in ["PessimisticLock", "BatchGet", "Prewrite"] {
+        let (tikv, mut txn) = writer(Options::new_optimistic()).await?;
+        fail_once(&tikv, "Prewrite", Failure::NotLeader);
+        txn.commit().await.unwrap_err();
+        fail_once(&tikv, command, Failure::Delay(SECOND / 2));
+        assert!(timeout(SECOND / 4, txn.commit()).await.is_err());
+        sleep(SECOND).await;
+        tikv.assert_no_locks();
+        txn.commit().await?;
+        assert!(is_committed(&tikv).await, "{command}");
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_dropped_pessimistic_commit_keeps_its_locks_for_a_second() -> Result<()> {
     for (next, waiter_ms) in [
         ("commit", 1_000),

@@ -1,19 +1,20 @@
-//! The hidden methods with which `tikv-client-compat` gives a transaction the behaviour that it has
-//! in `tikv-client`.
+//! The hidden methods that `tikv-client-compat` needs to behave as `tikv-client` does.
 
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
 use super::Transaction;
+use crate::api::Snapshot;
 use crate::base::{Result, WriteConflict};
 use crate::commit::control::CommitControl;
 use crate::txn::pessimistic::ConflictCheck;
 
 impl Transaction {
     /// Runs `check` in each pessimistic lock call that has waited for another transaction, or that
-    /// finds a concurrent commit. Its error fails the call, which then releases its locks. If that
-    /// call was dropped, the next one fails. `may_fail` returns whether that is possible at present.
+    /// finds a concurrent commit. An error of `check` fails the call, which then releases its
+    /// locks. If that call was dropped, the next lock call fails. `may_fail` returns whether `check`
+    /// can fail at present.
     ///
     /// Only the first call of this has an effect.
     #[doc(hidden)]
@@ -39,6 +40,26 @@ impl Transaction {
             reports_reads: true,
             ..self.clone()
         }
+    }
+
+    /// Makes later reads use the timestamp and the cache of `snapshot`, in which the caller has
+    /// repeated the earlier reads. Fails as [`set_read_timestamp`](Self::set_read_timestamp).
+    #[doc(hidden)]
+    pub fn continue_in(&self, snapshot: &Snapshot) -> Result<()> {
+        // A writer that a read has met in either snapshot may still commit.
+        if self.reader().has_met_writer() {
+            snapshot.reads.note_writer();
+        }
+        self.set_read_timestamp(snapshot.timestamp())?;
+        self.inner.reads.lock().reader = snapshot.reads.clone();
+        Ok(())
+    }
+
+    /// Makes readers wait for the transaction's commit, and not push it to a later timestamp. Call
+    /// this before the first lock call.
+    #[doc(hidden)]
+    pub fn make_unpushable(&self) {
+        self.commit_control();
     }
 
     /// Returns a function that stops the commit, which then sends no more requests that may commit.

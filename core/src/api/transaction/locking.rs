@@ -78,14 +78,17 @@ impl TxnCall<'_> {
         let refusal = || Error::invalid_argument("the transaction is not pessimistic");
         let locks = txn.inner.written.locks().ok_or_else(refusal)?;
         txn.check_lockable(&txn.buffer(), keys)?;
-        let fails_early = txn.inner.options.lock().fail_on_expired_locks;
+        let fails_early = {
+            let of_txn = txn.inner.options.lock();
+            options.is_unpushable |= of_txn.hooks.control.is_some();
+            of_txn.fail_on_expired_locks
+        };
         if fails_early && txn.locks_expired() {
             return Err(lost_locks());
         }
 
         let conflict_check = locks.conflict_check.get();
         if conflict_check.is_some() {
-            options.is_unpushable = true;
             options.counts_earlier_commits =
                 txn.reader().has_met_writer() || locks.has_dropped_call();
         }

@@ -9,7 +9,7 @@ use futures_util::future::{Either, select};
 
 use super::Committer;
 use crate::base::{Committed, DeadlineExceeded, Error, Instant, Result, Timestamp, Why};
-use crate::commit::control::{CommitControl, PAUSE_MAX, Signal};
+use crate::commit::control::{CommitControl, CommitSignal, PAUSE_MAX};
 use crate::commit::input::token_of;
 use crate::commit::phase::undetermined;
 use crate::commit::shared::{AwaitedCommit, ForbidOutcome, SharedCommit};
@@ -102,14 +102,15 @@ impl Committer {
     ) -> Result<T> {
         let mut work = pin!(work);
         loop {
-            let signal = pin!(control.other_than(Signal::Run));
+            let signal = pin!(control.other_than(CommitSignal::Run));
             if let Either::Right((ended, _)) = select(signal, work.as_mut()).await {
                 return ended;
             }
             // During a pause, `work` is not polled, and so sends nothing.
-            let signal = pin!(control.other_than(Signal::Pause));
-            let signal = until(io, Some(io.now() + PAUSE_MAX), Why::Turn, signal).await;
-            if !matches!(signal, Ok(Signal::Run)) {
+            let signal = pin!(control.other_than(CommitSignal::Pause));
+            let pause_end = io.now() + PAUSE_MAX;
+            let signal = until(io, Some(pause_end), Why::CallerDeadline, signal).await;
+            if !matches!(signal, Ok(CommitSignal::Run)) {
                 break;
             }
         }

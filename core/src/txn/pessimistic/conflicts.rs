@@ -4,6 +4,10 @@
 //! request has waited for a lock. This client continues in both cases, so the layer must learn of
 //! them. TiKV does not report that a forced request has waited. So the first request is a *probe*,
 //! which does not wait and returns the lock that it meets.
+//!
+//! The task of a call runs the check even if its caller has left. So a conflict that fails the check
+//! is stored as *unreported*. Each later call that needs a lock fails with it, until one has
+//! returned it to its caller.
 
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
@@ -84,8 +88,8 @@ impl MetConflicts {
         self.locks.insert((key.clone(), holder));
     }
 
-    /// Notes a lock whose holder has not ended the wait for it: the call has removed the lock, or
-    /// has given up. `tikv-client` has no conflict then.
+    /// Forgets a lock that the call has removed itself, or for which it has stopped waiting. The
+    /// holder has not woken the request, so `tikv-client` has no conflict then.
     pub(super) fn on_wait_ended(&mut self, lock: &Locked) {
         self.locks.remove(&(lock.key.clone(), lock.held_by));
     }

@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tikv::error::{DeadlineExceeded, Why};
 use tikv::{Committed, Outcome, Timestamp, Transaction, TransactionClient};
@@ -213,10 +214,13 @@ impl Ending {
             .begin_with(txn.options.to_pessimistic().native())
             .await?;
         new.buffer().set_limits(0, 0);
-        // Its locks are then those of the layer, which readers wait for.
-        new.check_lock_conflicts(|| false, |_| Box::pin(async { Ok(()) }));
+        new.make_unpushable();
         self.successor = Some(new.clone());
-        if let Err(error) = take_over(&client, &self.attempt, &new).await {
+        // If this future is dropped, one poll starts the rollback, which continues in the background.
+        let roll_back = CallOnDrop(|| _ = new.clone().rollback().now_or_never());
+        let taken_over = take_over(&client, &self.attempt, &new).await;
+        std::mem::forget(roll_back);
+        if let Err(error) = taken_over {
             return new.rollback().await.and(Err(error));
         }
         self.successor = None;

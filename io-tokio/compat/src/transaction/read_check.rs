@@ -26,24 +26,63 @@ const READ_BYTES_MAX: usize = 64 << 20;
 /// The plain reads of one transaction, and their snapshot.
 #[derive(Debug)]
 pub(super) struct ReadCheck {
+    /// It does not report its reads, so it may be used while `state` is locked.
     txn: Transaction,
     /// The clone of `txn` that the program gets, and that reports its reads.
     txn_for_program: OnceLock<Transaction>,
     client: Arc<TransactionClient>,
-    request_timeout: Duration,
+    timeouts: CheckTimeouts,
     /// Locked after the buffer of `txn`, if both are.
     state: Mutex<CheckState>,
 }
 
+/// Other transactions may be waiting for the locks during a check, so each step has a timeout.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CheckTimeouts {
+    /// For the timestamp of a new snapshot, with all retries.
+    pub(super) timestamp: Duration,
+    /// For the repetition of all reads.
+    pub(super) comparison: Duration,
+}
+
+/// The reason why a transaction cannot continue in a new snapshot.
+#[derive(Debug, thiserror::Error)]
+enum Obstacle {
+    #[error("the result of a plain read has changed")]
+    ChangedRead,
+    #[error("the program has called `start_timestamp`, or has read through `native()`")]
+    UnrecordedReads,
+    #[error("the transaction has too many plain reads to compare them")]
+    TooManyReads,
+    #[error("PD has not returned a timestamp in time")]
+    NoTimestamp,
+    #[error("the plain reads were not repeated within the request timeout")]
+    SlowComparison,
+    #[error("a request has failed: {0}")]
+    Failure(#[from] tikv::Error),
+}
+
 #[derive(Debug)]
 struct CheckState {
-    /// That of the reads. Its cache has the values that the transaction or the last comparison has
-    /// read, so old values rarely need a request.
+    /// The snapshot in which the transaction reads. They share a cache, so a comparison rarely needs
+    /// a request for the old values.
     snapshot: Snapshot,
     /// Whether the program has the snapshot or its timestamp. It can then read there with any
     /// client, in any process.
-    is_shared: bool,
+    has_unrecorded_reads: bool,
     reads: Reads,
+}
+
+impl CheckState {
+    fn ensure_all_reads_known(&self) -> Result<(), Obstacle> {
+        if self.has_unrecorded_reads {
+            return Err(Obstacle::UnrecordedReads);
+        }
+        if self.reads.added_bytes() > READ_BYTES_MAX {
+            return Err(Obstacle::TooManyReads);
+        }
+        Ok(())
+    }
 }
 
 impl ReadCheck {
@@ -51,16 +90,16 @@ impl ReadCheck {
     pub(super) fn install(
         txn: &Transaction,
         client: Arc<TransactionClient>,
-        request_timeout: Duration,
+        timeouts: CheckTimeouts,
     ) -> Arc<Self> {
         let check = Arc::new(ReadCheck {
             txn: txn.clone(),
             txn_for_program: OnceLock::new(),
             client,
-            request_timeout,
+            timeouts,
             state: Mutex::new(CheckState {
                 snapshot: txn.snapshot(),
-                is_shared: false,
+                has_unrecorded_reads: false,
                 reads: Reads::default(),
             }),
         });
@@ -75,31 +114,31 @@ impl ReadCheck {
         check
     }
 
-    /// Returns the timestamp of the snapshot, which stays there from now on.
-    pub(super) fn share_snapshot(&self) -> Timestamp {
+    /// Returns the timestamp of the snapshot, which does not move from now on.
+    pub(super) fn timestamp_for_program(&self) -> Timestamp {
         let mut state = self.state();
-        state.is_shared = true;
+        state.has_unrecorded_reads = true;
         state.snapshot.timestamp()
     }
 
-    /// Returns the native transaction. Its plain reads are not recorded, so they
-    /// [share the snapshot](Self::share_snapshot).
+    /// Returns the native transaction. Its plain reads are not recorded, so the snapshot does not
+    /// move after one of them.
     pub(super) fn native_for_program(self: &Arc<Self>) -> &Transaction {
         self.txn_for_program.get_or_init(|| {
             let weak = Arc::downgrade(self);
-            let on_read = move || _ = weak.upgrade().map(|it| it.share_snapshot());
+            let on_read = move || _ = weak.upgrade().map(|it| it.on_native_read());
             self.txn.reporting_reads(on_read)
         })
+    }
+
+    fn on_native_read(&self) {
+        let mut state = self.state();
+        state.has_unrecorded_reads |= !self.is_moved_by_program(&state);
     }
 
     /// The timestamp of the snapshot.
     pub(super) fn timestamp(&self) -> Timestamp {
         self.state().snapshot.timestamp()
-    }
-
-    /// Whether a read has found a value of the key, also before the snapshot has moved.
-    pub(super) fn has_cached_value(&self, key: &Key) -> bool {
-        self.state().snapshot.has_cached_value(key)
     }
 
     /// Records a read that began when the snapshot had the timestamp `at`. Returns `false` if the
@@ -115,7 +154,7 @@ impl ReadCheck {
         if state.snapshot.timestamp() != at {
             return false;
         }
-        if !self.has_own_isolation(&state) && state.reads.added_bytes() <= READ_BYTES_MAX {
+        if !self.is_moved_by_program(&state) && state.reads.added_bytes() <= READ_BYTES_MAX {
             add(state.reads.with_detail(detail), &own_writes);
         }
         true
@@ -134,60 +173,61 @@ impl ReadCheck {
 
     /// Whether the program has moved the read timestamp with the native API. It has then chosen
     /// what its later reads see, and those are neither checked nor moved.
-    fn has_own_isolation(&self, state: &CheckState) -> bool {
+    fn is_moved_by_program(&self, state: &CheckState) -> bool {
         self.txn.read_timestamp() != state.snapshot.timestamp()
-    }
-
-    fn knows_all_reads(&self, state: &CheckState) -> bool {
-        let has_other_reads = state.is_shared && !self.has_own_isolation(state);
-        !has_other_reads && state.reads.added_bytes() <= READ_BYTES_MAX
     }
 
     fn may_fail(&self) -> bool {
         let state = self.state();
-        state.reads.added_bytes() > 0 || !self.knows_all_reads(&state)
+        state.reads.added_bytes() > 0 || state.has_unrecorded_reads
     }
 
-    /// A failure to repeat the reads is the conflict too, since that is the error which the program
-    /// expects here.
+    /// Each obstacle is returned as the conflict, since that is the error which the program expects
+    /// here.
     async fn on_conflict(&self, conflict: WriteConflict) -> Result<()> {
-        // Other transactions may be waiting for the locks, so the whole comparison has a timeout.
-        let runtime = self.client.runtime();
-        let timeout = pin!(runtime.sleep(self.request_timeout));
-        match select(pin!(self.move_snapshot()), timeout).await {
-            Either::Left((Ok(true), _)) => Ok(()),
-            _ => Err(tikv::Error::WriteConflict(conflict.into())),
-        }
+        self.move_snapshot().await.map_err(|obstacle| {
+            tracing::debug!(%obstacle, "a lock call that has waited fails with a write conflict");
+            tikv::Error::WriteConflict(conflict.into())
+        })
     }
 
-    /// Moves the transaction to a new snapshot. Returns `false` if a read may have changed there.
-    async fn move_snapshot(&self) -> Result<bool> {
+    /// Moves the transaction to a new snapshot, if all its reads have the same results there.
+    async fn move_snapshot(&self) -> Result<(), Obstacle> {
         loop {
             let (old, reads) = {
                 let state = self.state();
-                if !self.knows_all_reads(&state) {
-                    return Ok(false);
-                }
+                state.ensure_all_reads_known()?;
                 (state.snapshot.clone(), state.reads.clone())
             };
-            let new = self.client.snapshot().await?;
+            let new = self.within(self.timeouts.timestamp, self.client.snapshot());
+            let new = new.await.ok_or(Obstacle::NoTimestamp)??;
             let comparison = Comparison { old, new };
-            if !comparison.is_unchanged(&reads).await? {
-                return Ok(false);
+            let compare = self.within(self.timeouts.comparison, comparison.is_unchanged(&reads));
+            if !compare.await.ok_or(Obstacle::SlowComparison)?? {
+                return Err(Obstacle::ChangedRead);
             }
 
             // If the lock call was dropped, the program may have read more meanwhile.
             let mut state = self.state();
-            if state.reads.added_bytes() > reads.added_bytes() || !self.knows_all_reads(&state) {
+            state.ensure_all_reads_known()?;
+            if state.reads.added_bytes() > reads.added_bytes() {
                 continue;
             }
             // The check of a concurrent call may have taken a later snapshot.
             let is_later = comparison.new.timestamp() > state.snapshot.timestamp();
-            if is_later && !self.has_own_isolation(&state) {
-                self.txn.set_read_timestamp(comparison.new.timestamp())?;
+            if is_later && !self.is_moved_by_program(&state) {
+                self.txn.continue_in(&comparison.new)?;
                 state.snapshot = comparison.new;
             }
-            return Ok(true);
+            return Ok(());
+        }
+    }
+
+    /// Returns `None` if `work` takes longer than `timeout`.
+    async fn within<T>(&self, timeout: Duration, work: impl Future<Output = T>) -> Option<T> {
+        match select(pin!(work), pin!(self.client.runtime().sleep(timeout))).await {
+            Either::Left((result, _)) => Some(result),
+            Either::Right(_) => None,
         }
     }
 

@@ -12,7 +12,7 @@ use tikv::buffer::merge::Overlay;
 use super::drop_check;
 use super::ending::{Context, Ending};
 use super::options::TransactionOptions;
-use super::read_check::ReadCheck;
+use super::read_check::{CheckTimeouts, ReadCheck};
 use super::read_set::Detail;
 use super::reader::{LockRetries, Reader};
 use super::reads::reads;
@@ -62,8 +62,14 @@ impl Mutation {
 /// - The program may have read in other ways. That is assumed once it has called
 ///   [`start_timestamp`](Self::start_timestamp), or has read through [`native`](Self::native).
 /// - The reads cannot be repeated within the request timeout, or have half a million keys or more.
+/// - PD returns no timestamp for the new snapshot, in spite of retries.
 ///
-/// If that call was dropped, the next call that locks a key returns its conflict.
+/// The cause is logged with `tracing`, at the debug level. If the call was dropped, the next call
+/// that locks a key returns its conflict, even for another key.
+///
+/// The layer does not see reads in other transactions, at other timestamps or outside of TiKV. If a
+/// write depends on such a read, lock its key before the read. To get every conflict of
+/// `tikv-client` instead, call `start_timestamp` before the first lock call.
 #[derive(Debug)]
 pub struct Transaction {
     context: Context,
@@ -83,7 +89,12 @@ impl Transaction {
         request_timeout: Duration,
     ) -> Self {
         drop_check::on_begin();
-        let check_reads = || ReadCheck::install(&native, client.clone(), request_timeout);
+        native.make_unpushable();
+        let timeouts = CheckTimeouts {
+            timestamp: options.retry_timeout(request_timeout),
+            comparison: request_timeout,
+        };
+        let check_reads = || ReadCheck::install(&native, client.clone(), timeouts);
         Self {
             ending: Ending::new(&native),
             read_check: options.is_pessimistic().then(check_reads),
@@ -107,6 +118,9 @@ impl Transaction {
     /// Once the program has made a plain read with it, or has taken its snapshot or timestamps, a
     /// [lock call that waits](Self#plain-reads-in-a-pessimistic-transaction) fails with a conflict.
     /// After this call, a [commit](Self::commit) that has failed cannot be repeated.
+    ///
+    /// Its `start_timestamp` identifies the transaction in TiKV, and **may be older than its reads**
+    /// after such a wait. To read what the transaction reads, use its `snapshot` or `read_timestamp`.
     pub fn native(&self) -> &tikv::Transaction {
         self.context.is_native_used.store(true, Relaxed);
         match &self.read_check {
@@ -129,9 +143,11 @@ impl Transaction {
     /// That is the one at which it began, unless a lock call has already waited and
     /// [taken a new snapshot](Self#plain-reads-in-a-pessimistic-transaction). It does not change
     /// after this call: a lock call that waits then fails with a conflict, as in `tikv-client`.
+    /// So if you only log it, call this after the last lock call. The `lock_version` of the
+    /// transaction's locks is always the timestamp at which it began.
     pub fn start_timestamp(&self) -> Timestamp {
         match &self.read_check {
-            Some(check) => check.share_snapshot().into(),
+            Some(check) => check.timestamp_for_program().into(),
             None => self.context.native.start_timestamp().into(),
         }
     }
@@ -199,11 +215,7 @@ impl Transaction {
         let has_value = match own_write {
             Overlay::Value(_) => true,
             Overlay::Deleted => false,
-            Overlay::Unknown => {
-                let was_compared = |check: &Arc<ReadCheck>| check.has_cached_value(&key);
-                native.snapshot().has_cached_value(&key)
-                    || self.read_check.as_ref().is_some_and(was_compared)
-            }
+            Overlay::Unknown => native.snapshot().has_cached_value(&key),
         };
         if has_value {
             return Err(Error::DuplicateKeyInsertion);

@@ -126,6 +126,11 @@ pub fn all() -> Vec<Family> {
             ])
             .and_latches()
             .with(&[
+                &["optimistic: batch_mutate; commit slow=y dropped; again slow=y dropped; \
+                    {again,give_up,restart}"],
+                &["{pessimistic,optimistic}: put x; commit"],
+            ])
+            .with(&[
                 &[
                     "optimistic: get x; put x; commit slow=decision dropped; {again,give_up}",
                     "pessimistic: {get_for_update x,lock y; get x}; end_if_changed; put x; act; \
