@@ -235,6 +235,7 @@ fn every_method_that_changes_state_is_called_by_the_model_or_a_workload() {
         "Transaction::check_lock_conflicts",
         "Transaction::continue_in",
         "Transaction::make_unpushable",
+        "Transaction::note_writers_of",
     ];
     let core = code_of(&OF_APPLICATIONS.map(|it| format!("core/src/{it}")));
     let mut missing = changing_methods(&core);

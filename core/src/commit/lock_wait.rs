@@ -1,9 +1,8 @@
 //! Limits how long a commit blocks others with its locks while it waits for another lock. No I/O.
 //!
 //! Readers cannot bypass the locks of an async commit, and TiKV's deadlock detector does not see a
-//! waiting prewrite. A commit that validates its reads, or one of `tikv-client-compat`, has such
-//! locks too, and counts as async here. The first row that applies decides, in most cases through a
-//! [`Rule`]:
+//! waiting prewrite. A commit that validates its reads has such locks too, and counts as async
+//! here. The first row that applies decides, in most cases through a [`Rule`]:
 //!
 //! | commit | has waited | decision |
 //! |---|---|---|
@@ -58,7 +57,7 @@ pub(super) struct WaitingCommit {
     pub(super) is_pessimistic: bool,
     /// Whether the lock of a busy key is a write conflict at once.
     pub(super) yields_to_locks: bool,
-    /// Whether the commit is async, or readers cannot push it.
+    /// Whether the commit is async, or validates its reads.
     pub(super) blocks_readers: bool,
     pub(super) bytes: usize,
     /// The time without progress after which the commit is stopped, if its caller has stopped

@@ -4,7 +4,7 @@
 //! programs, and this file has what those can't do.
 
 use futures_util::future::join_all;
-use tikv_client::{Backoff, Error, Result, RetryOptions, Timestamp, TimestampExt};
+use tikv_client::{Error, Result, Timestamp, TimestampExt};
 use tikv_client::{TransactionClient, TransactionOptions as Options};
 use tikv_mock::Failure;
 use tikv_tests::kit::{Requests, fail_for_key, fail_once, two_phase};
@@ -154,48 +154,106 @@ async fn a_lock_call_that_waited_retries_its_request_to_pd() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_transaction_that_ends_does_not_wait_for_pd_because_of_a_dropped_call() -> Result<()> {
+    for rolls_back in [false, true] {
+        let (tikv, client) = start().await;
+        let (mut holder, mut txn) = (pessimistic(&client).await, pessimistic(&client).await);
+        lock_guard(&mut holder, "put").await?;
+        txn.put(key("a"), "2").await?;
+        let dropped = timeout(SECOND / 10, lock_guard(&mut txn, "put")).await;
+        assert!(dropped.is_err());
+        let _outage = tikv.stop_pd();
+        holder.rollback().await?;
+        sleep(SECOND / 10).await;
+        if rolls_back {
+            timeout(SECOND / 10, txn.rollback()).await.unwrap()?;
+        } else {
+            drop(txn);
+        }
+        sleep(SECOND / 10).await;
+        tikv.assert_no_locks();
+    }
+    Ok(())
+}
+
 /// TiKV wakes a forced request alone, and wakes no other if that one takes no lock.
 #[tokio::test(start_paused = true)]
 async fn all_insertions_that_wait_for_one_holder_end_with_its_commit() -> Result<()> {
-    for is_native in [false, true] {
-        let (_tikv, client) = start().await;
-        let insert = async || {
-            if is_native {
-                let txn = client.native().begin_pessimistic().await.unwrap();
-                let error = txn.insert("d", "3").await.unwrap_err();
-                assert!(matches!(error, tikv::Error::KeyExists { .. }), "{error}");
-            } else {
-                let mut txn = pessimistic(&client).await;
-                let error = txn.insert(key("d"), "3").await.unwrap_err();
-                assert!(key_error(lock_error(error)).already_exist.is_some());
-            }
+    let (_tikv, client) = start().await;
+    let insert = async || {
+        let mut txn = pessimistic(&client).await;
+        let error = txn.insert(key("d"), "3").await.unwrap_err();
+        assert!(key_error(lock_error(error)).already_exist.is_some());
+    };
+    let began = Instant::now();
+    let insertions = async { Ok(join_all((0..4).map(|_| insert())).await) };
+    behind_writer(&client, "d=2", insertions).await?;
+    assert!(began.elapsed() < SECOND * 6 / 10, "{:?}", began.elapsed());
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_insertion_gets_its_turn_on_a_key_that_always_has_waiters() -> Result<()> {
+    let (_tikv, client) = start().await;
+    let lock_for_ever = async || loop {
+        let mut txn = pessimistic(&client).await;
+        lock_guard(&mut txn, "lock_keys").await.unwrap();
+        sleep(SECOND / 100).await;
+        txn.commit().await.unwrap();
+    };
+    let insert = async {
+        sleep(SECOND / 10).await;
+        let mut txn = pessimistic(&client).await;
+        timeout(SECOND / 2, lock_guard(&mut txn, "insert")).await
+    };
+    tokio::select! {
+        inserted = insert => inserted.unwrap(),
+        _ = join_all((0..4).map(|_| lock_for_ever())) => unreachable!(),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_commit_that_a_read_has_bypassed_is_a_conflict_however_it_was_read() -> Result<()> {
+    for way in ["snapshot", "snapshot scan", "before a native move"] {
+        let (tikv, client) = start().await;
+        let writer = client.native().begin_with(two_phase()).await?;
+        writer.put("a", "2").await?;
+        fail_once(&tikv, "Commit", Failure::Delay(SECOND));
+        let read = async {
+            sleep(SECOND / 2).await;
+            let mut txn = pessimistic(&client).await;
+            let snapshot = || client.snapshot(txn.start_timestamp(), Options::default());
+            let value = match way {
+                "snapshot" => snapshot().get(key("a")).await?,
+                "snapshot scan" => snapshot().scan(.., 1).await?.next().map(|it| it.1),
+                _ => {
+                    let value = txn.get(key("a")).await?;
+                    let now = client.native().current_timestamp().await?;
+                    txn.native().set_read_timestamp(now)?;
+                    value
+                }
+            };
+            assert_eq!(value.unwrap(), b"1");
+            Result::Ok(txn)
         };
-        let began = Instant::now();
-        let insertions = async { Ok(join_all((0..4).map(|_| insert())).await) };
-        behind_writer(&client, "d=2", insertions).await?;
-        assert!(began.elapsed() < SECOND * 6 / 10, "{:?}", began.elapsed());
+        let (committed, txn) = tokio::join!(writer.commit(), read);
+        committed?;
+        assert_conflict(txn?.put(key("a"), "2").await.expect_err(way));
     }
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_commit_without_progress_blocks_readers_for_a_limited_time() -> Result<()> {
+async fn a_snapshot_does_not_keep_the_locks_of_its_dropped_transaction() -> Result<()> {
     let (tikv, client) = start().await;
-    let mut patient = RetryOptions::default_pessimistic();
-    patient.region_backoff = Backoff::no_jitter_backoff(500, 500, 1_000);
-    let mut writer = begin(&client, Options::new_pessimistic().retry_options(patient)).await;
-    writer.put(key("a"), "2").await?;
-    writer.put(key("b"), "2").await?;
-    fail_for_key(&tikv, "Prewrite", "b", Failure::NotLeader);
-    let read = async {
-        sleep(45 * SECOND).await;
-        let mut txn = pessimistic(&client).await;
-        timeout(SECOND, txn.get(key("a"))).await.unwrap()
-    };
-    tokio::select! {
-        committed = writer.commit() => panic!("{committed:?}"),
-        value = read => assert_eq!(value?.unwrap(), b"1"),
-    }
+    let mut txn = pessimistic(&client).await;
+    txn.put(key("a"), "2").await?;
+    let mut snapshot = client.snapshot(txn.start_timestamp(), Options::default());
+    drop(txn);
+    sleep(SECOND / 10).await;
+    tikv.assert_no_locks();
+    assert_eq!(snapshot.get(key("a")).await?.unwrap(), b"1");
     Ok(())
 }
 

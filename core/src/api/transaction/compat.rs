@@ -46,13 +46,19 @@ impl Transaction {
     /// repeated the earlier reads. Fails as [`set_read_timestamp`](Self::set_read_timestamp).
     #[doc(hidden)]
     pub fn continue_in(&self, snapshot: &Snapshot) -> Result<()> {
-        // A writer that a read has met in either snapshot may still commit.
-        if self.reader().has_met_writer() {
-            snapshot.reads.note_writer();
-        }
         self.set_read_timestamp(snapshot.timestamp())?;
-        self.inner.reads.lock().reader = snapshot.reads.clone();
+        let mut state = self.inner.reads.lock();
+        snapshot.reads.note_writers_of(&state.reader);
+        state.reader = snapshot.reads.clone();
         Ok(())
+    }
+
+    /// Treats the locks that reads of `snapshot` have met as if the transaction's own reads had met
+    /// them. Later lock calls then also run their check for commits from before the call.
+    #[doc(hidden)]
+    pub fn note_writers_of(&self, snapshot: &Snapshot) {
+        let state = self.inner.reads.lock();
+        state.reader.note_writers_of(&snapshot.reads);
     }
 
     /// Makes readers wait for the transaction's commit, and not push it to a later timestamp. Call

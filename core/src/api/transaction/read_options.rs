@@ -147,6 +147,8 @@ impl Transaction {
         let mut state = self.inner.reads.lock();
         if read_ts != state.reader.version() {
             let reader = self.inner.shared.reads(read_ts);
+            // A writer that an earlier read has bypassed may still commit.
+            reader.note_writers_of(&state.reader);
             if let Some(pipeline) = self.inner.written.pipeline() {
                 reader.ignore_locks_of(start_ts, &pipeline.is_committing);
             }

@@ -33,7 +33,7 @@ impl Committer {
     /// Whether the commit should let its locks expire. Otherwise one slow store would make its keys
     /// on all other stores unreadable, for as long as it retries.
     pub(super) fn blocks_readers_without_progress(&self, io: &Io<'_>) -> bool {
-        if !self.is_unpushable() {
+        if self.validation.is_none() {
             return false;
         }
         let Some(progress) = io.task_progress() else {

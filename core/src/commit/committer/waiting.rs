@@ -27,14 +27,9 @@ impl Committer {
             progress_timeout: self.abandoned.is_set().then_some(timeout),
             is_pessimistic: self.input.is_pessimistic(),
             yields_to_locks: self.input.yields_to_locks,
-            blocks_readers: modes.async_commit || self.is_unpushable(),
+            blocks_readers: modes.async_commit || self.validation.is_some(),
             bytes: self.input.mutations.size(),
         }
-    }
-
-    /// Whether readers wait for the locks even in a two-phase commit.
-    pub(super) fn is_unpushable(&self) -> bool {
-        self.validation.is_some() || self.input.control.is_some()
     }
 
     /// Waits until the holder of a lock has ended. If the transaction were retried earlier, its

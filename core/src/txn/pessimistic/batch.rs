@@ -272,19 +272,13 @@ impl BatchWork for Locking<'_> {
 
         let buffer = locks.buffer.lock();
         let mutation = |item: &usize| lock_mutation(&wanted.keys[*item], options, &buffer);
-        let wait_timeout = self.choose_wait_timeout(&batch.state, now);
-        // TiKV wakes a forced request alone. If it then takes no lock, as an insertion of a key that
-        // the holder has written, nothing wakes the other waiters.
-        let waits_to_insert = wait_timeout != NO_WAIT
-            && options.read_at().is_none()
-            && is_insertion(&wanted.keys[0], options, &buffer);
-        let waits_without_locking =
-            waits_to_insert || (batch.state.has_noted_lock && lock_call.checks_before_lock());
+        let waits_without_locking = batch.state.has_noted_lock && lock_call.checks_before_lock();
         let wake_up_mode = if wanted.is_forced && !waits_without_locking {
             PessimisticLockWakeUpMode::WakeUpModeForceLock
         } else {
             PessimisticLockWakeUpMode::WakeUpModeNormal
         };
+        let wait_timeout = self.choose_wait_timeout(&batch.state, now);
         kvrpcpb::PessimisticLockRequest {
             mutations: batch.items.iter().map(mutation).collect(),
             primary_lock: wanted.primary.as_bytes().clone(),
@@ -667,11 +661,6 @@ impl Locking<'_> {
     }
 }
 
-/// Whether the lock of `key` fails if the key has a value.
-fn is_insertion(key: &Key, options: &LockOptions, buffer: &MemBuffer) -> bool {
-    options.must_not_exist || buffer.presumes_not_exists(key)
-}
-
 /// The mutation that locks `key`.
 fn lock_mutation(key: &Key, options: &LockOptions, buffer: &MemBuffer) -> kvrpcpb::Mutation {
     let op = if options.shared {
@@ -679,7 +668,7 @@ fn lock_mutation(key: &Key, options: &LockOptions, buffer: &MemBuffer) -> kvrpcp
     } else {
         kvrpcpb::Op::PessimisticLock
     };
-    let assertion = if is_insertion(key, options, buffer) {
+    let assertion = if buffer.presumes_not_exists(key) || options.must_not_exist {
         kvrpcpb::Assertion::NotExist
     } else {
         kvrpcpb::Assertion::None

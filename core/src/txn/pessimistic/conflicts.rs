@@ -72,7 +72,8 @@ pub(super) struct MetConflicts {
     pub(super) began_at: Option<Timestamp>,
     /// Whether the first request that waits does not take the lock when it is woken, so that the
     /// check runs before the key is locked. Otherwise each waiter of a busy key would lock the key
-    /// in turn, and then fail its check.
+    /// in turn, and then fail its check. An insertion waits in that way too: TiKV wakes a forced
+    /// request alone, and wakes no other if the key then has a value.
     pub(super) checks_before_lock: bool,
     /// Whether commits from before `began_at` are conflicts too. That is so where
     /// `tikv-client` might have failed at their locks: after a plain read that has met a lock, and

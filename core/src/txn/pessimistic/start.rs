@@ -239,7 +239,7 @@ impl TxnLocks {
         }
         let mut met = MetConflicts::default();
         met.counts_earlier_commits = options.counts_earlier_commits;
-        met.checks_before_lock = (check.may_fail)();
+        met.checks_before_lock = options.must_not_exist || (check.may_fail)();
         Some(Box::new(Mutex::new(met)))
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::options::TransactionOptions;
 use super::reader::LockRetries;
 use super::reads::Snapshot;
+use super::start_timestamps::StartTimestamps;
 use super::txn::Transaction;
 use crate::backoff::Backoff;
 use crate::config::{Config, DEFAULT_TIMEOUT};
@@ -47,6 +48,7 @@ pub struct Client {
     request_timeout: Duration,
     /// The native retry timeout for the default retry options.
     retry_timeout: Duration,
+    start_timestamps: StartTimestamps,
 }
 
 impl From<tikv::TransactionClient> for Client {
@@ -88,6 +90,7 @@ impl Client {
             tuned,
             request_timeout,
             retry_timeout,
+            start_timestamps: StartTimestamps::default(),
         }
     }
 
@@ -134,6 +137,7 @@ impl Client {
             client,
             options,
             self.request_timeout,
+            &self.start_timestamps,
         ))
     }
 
@@ -151,7 +155,8 @@ impl Client {
         if options.retries.lock_backoff.is_none() {
             native = native.with_fail_on_locks(true);
         }
-        Snapshot::new(native, LockRetries::of(&options, &self.tuned))
+        let owner = self.start_timestamps.find(native.timestamp());
+        Snapshot::new(native, LockRetries::of(&options, &self.tuned), owner)
     }
 
     /// Fetches a new timestamp from PD.

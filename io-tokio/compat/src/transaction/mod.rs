@@ -11,6 +11,7 @@ mod read_set;
 mod reader;
 mod reads;
 mod repeat;
+mod start_timestamps;
 mod txn;
 
 pub use self::blocking::{SyncSnapshot, SyncTransaction, SyncTransactionClient};

@@ -16,9 +16,11 @@ use futures_util::future::{Either, select};
 use tikv::buffer::MemBuffer;
 use tikv::error::WriteConflict;
 use tikv::{Key, Result, Snapshot, Timestamp, Transaction, TransactionClient};
+use tokio::sync::Semaphore;
 
 use super::comparison::Comparison;
 use super::read_set::{Detail, ReadSet, Reads};
+use super::start_timestamps::{Registration, StartTimestamps};
 
 /// The size at which no more reads are recorded. Each conflict is then reported.
 const READ_BYTES_MAX: usize = 64 << 20;
@@ -32,6 +34,11 @@ pub(super) struct ReadCheck {
     txn_for_program: OnceLock<Transaction>,
     client: Arc<TransactionClient>,
     timeouts: CheckTimeouts,
+    start_timestamps: StartTimestamps,
+    /// Set once the program has the start timestamp.
+    registration: OnceLock<Registration>,
+    /// It has no permits, and is closed when the transaction is rolled back or dropped.
+    stop_signal: Semaphore,
     /// Locked after the buffer of `txn`, if both are.
     state: Mutex<CheckState>,
 }
@@ -58,6 +65,8 @@ enum Obstacle {
     NoTimestamp,
     #[error("the plain reads were not repeated within the request timeout")]
     SlowComparison,
+    #[error("the transaction has ended")]
+    Stopped,
     #[error("a request has failed: {0}")]
     Failure(#[from] tikv::Error),
 }
@@ -91,12 +100,16 @@ impl ReadCheck {
         txn: &Transaction,
         client: Arc<TransactionClient>,
         timeouts: CheckTimeouts,
+        start_timestamps: StartTimestamps,
     ) -> Arc<Self> {
         let check = Arc::new(ReadCheck {
             txn: txn.clone(),
             txn_for_program: OnceLock::new(),
             client,
             timeouts,
+            start_timestamps,
+            registration: OnceLock::new(),
+            stop_signal: Semaphore::new(0),
             state: Mutex::new(CheckState {
                 snapshot: txn.snapshot(),
                 has_unrecorded_reads: false,
@@ -118,7 +131,10 @@ impl ReadCheck {
     pub(super) fn timestamp_for_program(&self) -> Timestamp {
         let mut state = self.state();
         state.has_unrecorded_reads = true;
-        state.snapshot.timestamp()
+        let at = state.snapshot.timestamp();
+        self.registration
+            .get_or_init(|| self.start_timestamps.register(at, &self.txn));
+        at
     }
 
     /// Returns the native transaction. Its plain reads are not recorded, so the snapshot does not
@@ -177,6 +193,11 @@ impl ReadCheck {
         self.txn.read_timestamp() != state.snapshot.timestamp()
     }
 
+    /// Makes running and later checks fail at once.
+    pub(super) fn stop(&self) {
+        self.stop_signal.close();
+    }
+
     fn may_fail(&self) -> bool {
         let state = self.state();
         state.reads.added_bytes() > 0 || state.has_unrecorded_reads
@@ -185,7 +206,12 @@ impl ReadCheck {
     /// Each obstacle is returned as the conflict, since that is the error which the program expects
     /// here.
     async fn on_conflict(&self, conflict: WriteConflict) -> Result<()> {
-        self.move_snapshot().await.map_err(|obstacle| {
+        let stopped = pin!(self.stop_signal.acquire());
+        let moved = match select(stopped, pin!(self.move_snapshot())).await {
+            Either::Left(_) => Err(Obstacle::Stopped),
+            Either::Right((moved, _)) => moved,
+        };
+        moved.map_err(|obstacle| {
             tracing::debug!(%obstacle, "a lock call that has waited fails with a write conflict");
             tikv::Error::WriteConflict(conflict.into())
         })

@@ -1,8 +1,8 @@
 //! Runs one plain read: records it for the [`ReadCheck`], and repeats it where that is needed.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-use tikv::{Key, KeyRange, TransactionClient};
+use tikv::{Key, KeyRange, Snapshot, Transaction, TransactionClient};
 
 use super::options::TransactionOptions;
 use super::read_check::ReadCheck;
@@ -35,6 +35,8 @@ impl LockRetries {
 pub(super) struct Reader<'a> {
     /// Set in a pessimistic transaction.
     pub(super) check: Option<&'a ReadCheck>,
+    /// Set in a snapshot at the [start timestamp](super::start_timestamps) of such a transaction.
+    pub(super) owner: Option<(&'a Weak<Transaction>, &'a Snapshot)>,
     pub(super) lock_retries: Option<&'a LockRetries>,
 }
 
@@ -72,7 +74,13 @@ impl Reader<'_> {
         let mut lock_retries = self.lock_retries.map(|it| (it.backoff.clone(), &it.client));
         loop {
             let began = self.check.map(|check| (check, check.timestamp()));
-            let error = match (read().await, began) {
+            let result = read().await;
+            if let Some((owner, snapshot)) = self.owner
+                && let Some(txn) = owner.upgrade()
+            {
+                txn.note_writers_of(snapshot);
+            }
+            let error = match (result, began) {
                 (Ok(result), None) => return Ok(result),
                 (Ok(result), Some((check, at))) => {
                     if check.record(at, detail, |reads, own| record(&result, reads, own)) {

@@ -1,5 +1,6 @@
 //! Snapshots, and the reads that transactions share with them.
 
+use std::sync::Weak;
 use std::vec::IntoIter;
 
 use super::read_set::Detail;
@@ -93,19 +94,26 @@ pub(super) use reads;
 pub struct Snapshot {
     native: tikv::Snapshot,
     lock_retries: Option<LockRetries>,
+    /// The pessimistic transaction that reads at the same timestamp, if any.
+    owner: Option<Weak<tikv::Transaction>>,
 }
 
 impl From<tikv::Snapshot> for Snapshot {
     fn from(native: tikv::Snapshot) -> Self {
-        Self::new(native, None)
+        Self::new(native, None, None)
     }
 }
 
 impl Snapshot {
-    pub(super) fn new(native: tikv::Snapshot, lock_retries: Option<LockRetries>) -> Self {
+    pub(super) fn new(
+        native: tikv::Snapshot,
+        lock_retries: Option<LockRetries>,
+        owner: Option<Weak<tikv::Transaction>>,
+    ) -> Self {
         Self {
             native,
             lock_retries,
+            owner,
         }
     }
 
@@ -124,6 +132,7 @@ impl Snapshot {
     fn reader(&self) -> Result<(&tikv::Snapshot, Reader<'_>)> {
         let reader = Reader {
             check: None,
+            owner: self.owner.as_ref().map(|owner| (owner, &self.native)),
             lock_retries: self.lock_retries.as_ref(),
         };
         Ok((&self.native, reader))

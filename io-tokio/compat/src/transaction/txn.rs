@@ -16,6 +16,7 @@ use super::read_check::{CheckTimeouts, ReadCheck};
 use super::read_set::Detail;
 use super::reader::{LockRetries, Reader};
 use super::reads::reads;
+use super::start_timestamps::StartTimestamps;
 use crate::error::{Call, Error, Result, pd_error};
 use crate::kv::{Key, KvPair, Value, found, native_key, native_keys, owned};
 use crate::proto::{ProtoKeyError, TxnNotFound};
@@ -87,6 +88,7 @@ impl Transaction {
         client: Arc<tikv::TransactionClient>,
         options: TransactionOptions,
         request_timeout: Duration,
+        start_timestamps: &StartTimestamps,
     ) -> Self {
         drop_check::on_begin();
         native.make_unpushable();
@@ -94,7 +96,8 @@ impl Transaction {
             timestamp: options.retry_timeout(request_timeout),
             comparison: request_timeout,
         };
-        let check_reads = || ReadCheck::install(&native, client.clone(), timeouts);
+        let check_reads =
+            || ReadCheck::install(&native, client.clone(), timeouts, start_timestamps.clone());
         Self {
             ending: Ending::new(&native),
             read_check: options.is_pessimistic().then(check_reads),
@@ -117,6 +120,9 @@ impl Transaction {
     ///
     /// Once the program has made a plain read with it, or has taken its snapshot or timestamps, a
     /// [lock call that waits](Self#plain-reads-in-a-pessimistic-transaction) fails with a conflict.
+    /// The exception is `set_read_timestamp`: the program then chooses what its later reads see, and
+    /// those are neither checked nor moved. [`start_timestamp`](Self::start_timestamp) ignores it.
+    ///
     /// After this call, a [commit](Self::commit) that has failed cannot be repeated.
     ///
     /// Its `start_timestamp` identifies the transaction in TiKV, and **may be older than its reads**
@@ -287,6 +293,7 @@ impl Transaction {
     /// any other error a lock may have stayed, and the call can be repeated.
     pub async fn rollback(&mut self) -> Result<()> {
         self.check_writable()?;
+        self.stop_checks();
         self.ending.rollback(&self.context).boxed().await
     }
 
@@ -318,6 +325,13 @@ impl Transaction {
         Ok(&self.context.native)
     }
 
+    /// Ends the check of a dropped lock call, which would keep the locks while PD is down.
+    fn stop_checks(&self) {
+        if let Some(check) = &self.read_check {
+            check.stop();
+        }
+    }
+
     fn check_writable(&self) -> Result<()> {
         if self.context.options.is_read_only {
             return Err(Error::OperationAfterCommitError);
@@ -328,6 +342,7 @@ impl Transaction {
     fn reader(&self) -> Result<(&tikv::Transaction, Reader<'_>)> {
         let reader = Reader {
             check: self.read_check.as_deref(),
+            owner: None,
             lock_retries: self.lock_retries.as_ref(),
         };
         Ok((self.ensure_open()?, reader))
@@ -425,6 +440,7 @@ fn is_about_key(error: &tikv::Error) -> bool {
 
 impl Drop for Transaction {
     fn drop(&mut self) {
+        self.stop_checks();
         if self.ensure_open().is_ok() && !self.context.options.is_read_only {
             drop_check::on_drop(&self.context.options.on_drop);
         }
