@@ -215,7 +215,12 @@ async fn an_insertion_gets_its_turn_on_a_key_that_always_has_waiters() -> Result
 
 #[tokio::test(start_paused = true)]
 async fn a_commit_that_a_read_has_bypassed_is_a_conflict_however_it_was_read() -> Result<()> {
-    for way in ["snapshot", "snapshot scan", "before a native move"] {
+    for way in [
+        "snapshot",
+        "snapshot scan",
+        "native timestamp",
+        "before a native move",
+    ] {
         let (tikv, client) = start().await;
         let writer = client.native().begin_with(two_phase()).await?;
         writer.put("a", "2").await?;
@@ -227,6 +232,13 @@ async fn a_commit_that_a_read_has_bypassed_is_a_conflict_however_it_was_read() -
             let value = match way {
                 "snapshot" => snapshot().get(key("a")).await?,
                 "snapshot scan" => snapshot().scan(.., 1).await?.next().map(|it| it.1),
+                "native timestamp" => {
+                    let at = txn.native().read_timestamp().into();
+                    client
+                        .snapshot(at, Options::default())
+                        .get(key("a"))
+                        .await?
+                }
                 _ => {
                     let value = txn.get(key("a")).await?;
                     let now = client.native().current_timestamp().await?;
@@ -241,6 +253,51 @@ async fn a_commit_that_a_read_has_bypassed_is_a_conflict_however_it_was_read() -
         committed?;
         assert_conflict(txn?.put(key("a"), "2").await.expect_err(way));
     }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_that_has_waited_and_is_unchanged_makes_no_earlier_commit_a_conflict() -> Result<()>
+{
+    for uses_snapshot in [false, true] {
+        let (tikv, client) = start().await;
+        let mut writer = pessimistic(&client).await;
+        writer.put(key("a"), "2").await?;
+        fail_once(&tikv, "Commit", Failure::Delay(SECOND / 2));
+        let read = async {
+            sleep(SECOND / 4).await;
+            let mut txn = pessimistic(&client).await;
+            let mut snapshot = client.snapshot(txn.start_timestamp(), Options::default());
+            let value = if uses_snapshot {
+                snapshot.get(key("a")).await?
+            } else {
+                txn.get(key("a")).await?
+            };
+            assert_eq!(value.unwrap(), b"2");
+            Ok(txn)
+        };
+        let (_, mut txn) = tokio::try_join!(writer.commit(), read)?;
+        let at = txn.start_timestamp();
+        tikv.put("c", "2");
+        assert_eq!(txn.get_for_update(key("c")).await?.unwrap(), b"2");
+        assert_eq!(txn.start_timestamp(), at);
+        txn.commit().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn into_native_does_not_fail_the_check_of_a_dropped_call() -> Result<()> {
+    let (tikv, client) = start().await;
+    let mut txn = pessimistic(&client).await;
+    txn.get(key("a")).await?;
+    fail_once(&tikv, "BatchGet", Failure::Delay(SECOND));
+    let dropped = async { Ok(timeout(SECOND / 10, lock_guard(&mut txn, "put")).await) };
+    assert!(behind_writer(&client, "b=2", dropped).await?.is_err());
+    sleep(SECOND / 10).await;
+    let native = txn.into_native();
+    native.put("c", "2").await?;
+    native.commit().await?;
     Ok(())
 }
 

@@ -16,6 +16,9 @@ impl Transaction {
     /// locks. If that call was dropped, the next lock call fails. `may_fail` returns whether `check`
     /// can fail at present.
     ///
+    /// After a read that has met a lock, `check` also runs for a commit from before the call. That
+    /// conflict has the reason `Optimistic`, and all others have `PessimisticRetry`.
+    ///
     /// Only the first call of this has an effect.
     #[doc(hidden)]
     pub fn check_lock_conflicts(

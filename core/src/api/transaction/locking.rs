@@ -15,7 +15,7 @@ use crate::plant;
 use crate::txn::buffer::merge::{Overlay, unwritten};
 use crate::txn::buffer::{FlagOp, MemBuffer};
 use crate::txn::lock::heartbeat::lost_locks;
-use crate::txn::pessimistic::{LockOptions, LockedKey};
+use crate::txn::pessimistic::{EarlierCommits, LockOptions, LockedKey};
 use crate::txn::snapshot::ValueRequest;
 
 /// The result of a lock call for each key.
@@ -89,8 +89,13 @@ impl TxnCall<'_> {
 
         let conflict_check = locks.conflict_check.get();
         if conflict_check.is_some() {
-            options.counts_earlier_commits =
-                txn.reader().has_met_writer() || locks.has_dropped_call();
+            options.earlier_commits = if locks.has_dropped_call() {
+                EarlierCommits::Concurrent
+            } else if txn.reader().has_met_writer() {
+                EarlierCommits::Checked
+            } else {
+                EarlierCommits::Ignored
+            };
         }
         let locked = match self.deadline_of_first_lock(locks) {
             Some(deadline) => boxed(self.lock_first(locks, keys, options, deadline)).await,

@@ -51,7 +51,10 @@ impl ConflictCheck {
 
     pub(super) fn fail_if_unreported(&self) -> Result<()> {
         match self.unreported.lock().clone() {
-            Some(conflict) => Err(Error::WriteConflict(conflict.into())),
+            Some(mut conflict) => {
+                conflict.reason = ConflictReason::PessimisticRetry;
+                Err(Error::WriteConflict(conflict.into()))
+            }
             None => Ok(()),
         }
     }
@@ -60,6 +63,18 @@ impl ConflictCheck {
     pub(crate) fn on_reported(&self) {
         *self.unreported.lock() = None;
     }
+}
+
+/// Which commits from before a lock call are conflicts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum EarlierCommits {
+    #[default]
+    Ignored,
+    /// A plain read has met a lock. `tikv-client` might have returned the holder's commit.
+    Checked,
+    /// The call may be queued behind one that was dropped. `tikv-client` would have sent its
+    /// request at once, and might have waited for the commit.
+    Concurrent,
 }
 
 /// The locks and commits that one call has met since its last check.
@@ -75,10 +90,7 @@ pub(super) struct MetConflicts {
     /// in turn, and then fail its check. An insertion waits in that way too: TiKV wakes a forced
     /// request alone, and wakes no other if the key then has a value.
     pub(super) checks_before_lock: bool,
-    /// Whether commits from before `began_at` are conflicts too. That is so where
-    /// `tikv-client` might have failed at their locks: after a plain read that has met a lock, and
-    /// in a call that may be queued behind one that was dropped.
-    pub(super) counts_earlier_commits: bool,
+    pub(super) earlier_commits: EarlierCommits,
     /// Keys, with the start timestamps of their lock holders.
     locks: BTreeSet<(Key, Timestamp)>,
     newest_commit: Option<(Timestamp, Key)>,
@@ -100,15 +112,20 @@ impl MetConflicts {
         self.newest_commit = self.newest_commit.take().max(commit);
     }
 
-    /// Takes the conflict that `tikv-client` would have reported, if there is one.
+    /// Takes the conflict that needs a check, if there is one. Its reason is `PessimisticRetry` if
+    /// `tikv-client` may fail in this call, and `Optimistic` for a commit from before the call.
     pub(super) fn take(&mut self, start_ts: Timestamp) -> Option<WriteConflict> {
-        let since = if self.counts_earlier_commits {
-            start_ts
-        } else {
-            self.began_at.unwrap_or(Timestamp::MAX)
+        let began_at = match self.earlier_commits {
+            EarlierCommits::Concurrent => start_ts,
+            _ => self.began_at.unwrap_or(Timestamp::MAX),
+        };
+        let since = match self.earlier_commits {
+            EarlierCommits::Ignored => began_at,
+            _ => start_ts,
         };
         let commit = self.newest_commit.take_if(|(at, _)| *at > since);
         let lock = std::mem::take(&mut self.locks).pop_first();
+        let is_concurrent = lock.is_some() || commit.as_ref().is_some_and(|(at, _)| *at > began_at);
         let mut conflict = match (commit, lock) {
             (Some((conflict_commit_ts, key)), _) => WriteConflict {
                 conflict_commit_ts,
@@ -117,7 +134,11 @@ impl MetConflicts {
             (None, Some((key, holder))) => WriteConflict::new(key, start_ts, holder),
             (None, None) => return None,
         };
-        conflict.reason = ConflictReason::PessimisticRetry;
+        conflict.reason = if is_concurrent {
+            ConflictReason::PessimisticRetry
+        } else {
+            ConflictReason::Optimistic
+        };
         self.checks_before_lock = false;
         Some(conflict)
     }
@@ -129,25 +150,34 @@ mod tests {
 
     #[test]
     fn a_wait_or_a_commit_during_the_call_is_one_conflict() {
-        for (began_at, commit_ts, has_waited, counts_earlier_commits, is_conflict) in [
-            (Some(5), 5, false, false, false),
-            (Some(5), 6, false, false, true),
-            (Some(5), 4, true, false, true),
-            (Some(5), 4, false, true, true),
-            (Some(5), 0, false, true, false),
-            (None, 6, false, false, false),
-            (None, 0, true, false, true),
+        use EarlierCommits::{Checked, Concurrent, Ignored};
+        for (began_at, commit_ts, has_waited, earlier_commits, is_concurrent) in [
+            (Some(5), 5, false, Ignored, None),
+            (Some(5), 6, false, Ignored, Some(true)),
+            (Some(5), 4, true, Ignored, Some(true)),
+            (Some(5), 4, false, Checked, Some(false)),
+            (Some(5), 6, false, Checked, Some(true)),
+            (Some(5), 4, true, Checked, Some(true)),
+            (Some(5), 0, false, Checked, None),
+            (Some(5), 4, false, Concurrent, Some(true)),
+            (None, 6, false, Ignored, None),
+            (None, 6, false, Checked, Some(false)),
+            (None, 0, true, Ignored, Some(true)),
         ] {
             let mut met = MetConflicts {
                 began_at: began_at.map(Timestamp::from_u64),
-                counts_earlier_commits,
+                earlier_commits,
                 ..Default::default()
             };
             met.on_commit(&"k".into(), commit_ts.into());
             if has_waited {
                 met.on_lock(&"k".into(), 2.into());
             }
-            assert_eq!(met.take(1.into()).is_some(), is_conflict);
+            assert_eq!(
+                met.take(1.into())
+                    .map(|it| it.reason == ConflictReason::PessimisticRetry),
+                is_concurrent
+            );
             assert_eq!(met.take(1.into()), None);
         }
     }

@@ -40,7 +40,7 @@ mod statement;
 mod table;
 mod wait;
 
-pub(crate) use conflicts::ConflictCheck;
+pub(crate) use conflicts::{ConflictCheck, EarlierCommits};
 pub(crate) use locks::TxnLocks;
 pub(crate) use plan::LockOptions;
 pub use plan::LockedKey;

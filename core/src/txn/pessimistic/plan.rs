@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::conflicts::EarlierCommits;
 use super::wait::StuckLocks;
 use crate::base::{Error, Key, Result, Timestamp, Value, WriteConflict, sorted_keys};
 use crate::txn::buffer::KeyFlags;
@@ -45,9 +46,8 @@ pub(crate) struct LockOptions {
     /// then push a commit that they must wait for: a serializable one, or one of
     /// `tikv-client-compat`.
     pub(crate) is_unpushable: bool,
-    /// Whether commits from before the call are [conflicts](super::conflicts) too. Only set if
-    /// those are checked.
-    pub(crate) counts_earlier_commits: bool,
+    /// Only set if [conflicts](super::conflicts) are checked.
+    pub(crate) earlier_commits: EarlierCommits,
 }
 
 impl LockOptions {

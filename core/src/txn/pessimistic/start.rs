@@ -238,7 +238,7 @@ impl TxnLocks {
             return None;
         }
         let mut met = MetConflicts::default();
-        met.counts_earlier_commits = options.counts_earlier_commits;
+        met.earlier_commits = options.earlier_commits;
         met.checks_before_lock = options.must_not_exist || (check.may_fail)();
         Some(Box::new(Mutex::new(met)))
     }

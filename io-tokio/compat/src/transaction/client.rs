@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::options::TransactionOptions;
+use super::read_check::ReadCheck;
 use super::reader::LockRetries;
 use super::reads::Snapshot;
 use super::start_timestamps::StartTimestamps;
@@ -48,7 +49,7 @@ pub struct Client {
     request_timeout: Duration,
     /// The native retry timeout for the default retry options.
     retry_timeout: Duration,
-    start_timestamps: StartTimestamps,
+    start_timestamps: Arc<StartTimestamps<ReadCheck>>,
 }
 
 impl From<tikv::TransactionClient> for Client {
@@ -90,7 +91,7 @@ impl Client {
             tuned,
             request_timeout,
             retry_timeout,
-            start_timestamps: StartTimestamps::default(),
+            start_timestamps: StartTimestamps::new(),
         }
     }
 

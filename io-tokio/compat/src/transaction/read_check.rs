@@ -7,6 +7,9 @@
 //! **So a transaction continues only if all its reads are known and unchanged in a new snapshot,
 //! and it continues in that snapshot.** It is then in the state that its retry would reach, and
 //! nothing is left to check later. In any other case, the lock call fails.
+//!
+//! The same comparison runs for a commit from before the call, if a read has met a lock. That read
+//! may have missed a commit that it would have returned in `tikv-client`.
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -14,13 +17,13 @@ use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use tikv::buffer::MemBuffer;
-use tikv::error::WriteConflict;
+use tikv::error::{ConflictReason, WriteConflict};
 use tikv::{Key, Result, Snapshot, Timestamp, Transaction, TransactionClient};
 use tokio::sync::Semaphore;
 
 use super::comparison::Comparison;
 use super::read_set::{Detail, ReadSet, Reads};
-use super::start_timestamps::{Registration, StartTimestamps};
+use super::start_timestamps::StartTimestamps;
 
 /// The size at which no more reads are recorded. Each conflict is then reported.
 const READ_BYTES_MAX: usize = 64 << 20;
@@ -34,9 +37,8 @@ pub(super) struct ReadCheck {
     txn_for_program: OnceLock<Transaction>,
     client: Arc<TransactionClient>,
     timeouts: CheckTimeouts,
-    start_timestamps: StartTimestamps,
-    /// Set once the program has the start timestamp.
-    registration: OnceLock<Registration>,
+    /// It has an entry for this check once the program has the timestamp of the snapshot.
+    start_timestamps: Arc<StartTimestamps<ReadCheck>>,
     /// It has no permits, and is closed when the transaction is rolled back or dropped.
     stop_signal: Semaphore,
     /// Locked after the buffer of `txn`, if both are.
@@ -76,15 +78,19 @@ struct CheckState {
     /// The snapshot in which the transaction reads. They share a cache, so a comparison rarely needs
     /// a request for the old values.
     snapshot: Snapshot,
-    /// Whether the program has the snapshot or its timestamp. It can then read there with any
-    /// client, in any process.
-    has_unrecorded_reads: bool,
+    /// Whether the program has the timestamp of the snapshot. It can then read there with any
+    /// client, in any process. So the snapshot does not move.
+    is_pinned: bool,
+    /// Whether the program may have read through the native transaction. That pins the snapshot.
+    has_native_reads: bool,
     reads: Reads,
 }
 
 impl CheckState {
-    fn ensure_all_reads_known(&self) -> Result<(), Obstacle> {
-        if self.has_unrecorded_reads {
+    /// A commit from before the lock call is not concurrent, and `tikv-client` ignores it. It
+    /// matters only to reads that have met a lock in this client, so others need not be known.
+    fn ensure_reads_known(&self, is_concurrent: bool) -> Result<(), Obstacle> {
+        if self.has_native_reads || (self.is_pinned && is_concurrent) {
             return Err(Obstacle::UnrecordedReads);
         }
         if self.reads.added_bytes() > READ_BYTES_MAX {
@@ -100,7 +106,7 @@ impl ReadCheck {
         txn: &Transaction,
         client: Arc<TransactionClient>,
         timeouts: CheckTimeouts,
-        start_timestamps: StartTimestamps,
+        start_timestamps: Arc<StartTimestamps<ReadCheck>>,
     ) -> Arc<Self> {
         let check = Arc::new(ReadCheck {
             txn: txn.clone(),
@@ -108,11 +114,11 @@ impl ReadCheck {
             client,
             timeouts,
             start_timestamps,
-            registration: OnceLock::new(),
             stop_signal: Semaphore::new(0),
             state: Mutex::new(CheckState {
                 snapshot: txn.snapshot(),
-                has_unrecorded_reads: false,
+                is_pinned: false,
+                has_native_reads: false,
                 reads: Reads::default(),
             }),
         });
@@ -128,12 +134,15 @@ impl ReadCheck {
     }
 
     /// Returns the timestamp of the snapshot, which does not move from now on.
-    pub(super) fn timestamp_for_program(&self) -> Timestamp {
-        let mut state = self.state();
-        state.has_unrecorded_reads = true;
+    pub(super) fn timestamp_for_program(self: &Arc<Self>) -> Timestamp {
+        self.pin(&mut self.state())
+    }
+
+    fn pin(self: &Arc<Self>, state: &mut CheckState) -> Timestamp {
         let at = state.snapshot.timestamp();
-        self.registration
-            .get_or_init(|| self.start_timestamps.register(at, &self.txn));
+        if !std::mem::replace(&mut state.is_pinned, true) {
+            self.start_timestamps.insert(at, self);
+        }
         at
     }
 
@@ -147,9 +156,12 @@ impl ReadCheck {
         })
     }
 
-    fn on_native_read(&self) {
+    fn on_native_read(self: &Arc<Self>) {
         let mut state = self.state();
-        state.has_unrecorded_reads |= !self.is_moved_by_program(&state);
+        if !self.is_moved_by_program(&state) {
+            state.has_native_reads = true;
+            self.pin(&mut state);
+        }
     }
 
     /// The timestamp of the snapshot.
@@ -176,6 +188,18 @@ impl ReadCheck {
         true
     }
 
+    /// Records a read of the program's own `snapshot`, which has the pinned timestamp.
+    pub(super) fn record_in(
+        &self,
+        snapshot: &Snapshot,
+        detail: Detail,
+        add: impl FnOnce(&mut ReadSet, &MemBuffer),
+    ) {
+        self.txn.note_writers_of(snapshot);
+        let is_current = self.record(snapshot.timestamp(), detail, add);
+        debug_assert!(is_current, "a pinned snapshot has moved");
+    }
+
     /// Records a key whose insertion TiKV has refused. The key is not locked.
     pub(super) fn record_duplicate(&self, key: &Key) {
         let own_writes = self.txn.buffer();
@@ -200,29 +224,32 @@ impl ReadCheck {
 
     fn may_fail(&self) -> bool {
         let state = self.state();
-        state.reads.added_bytes() > 0 || state.has_unrecorded_reads
+        state.reads.added_bytes() > 0 || state.is_pinned
     }
 
     /// Each obstacle is returned as the conflict, since that is the error which the program expects
     /// here.
-    async fn on_conflict(&self, conflict: WriteConflict) -> Result<()> {
+    async fn on_conflict(&self, mut conflict: WriteConflict) -> Result<()> {
+        let is_concurrent = conflict.reason == ConflictReason::PessimisticRetry;
         let stopped = pin!(self.stop_signal.acquire());
-        let moved = match select(stopped, pin!(self.move_snapshot())).await {
+        let checked = match select(stopped, pin!(self.compare_and_move(is_concurrent))).await {
             Either::Left(_) => Err(Obstacle::Stopped),
-            Either::Right((moved, _)) => moved,
+            Either::Right((checked, _)) => checked,
         };
-        moved.map_err(|obstacle| {
+        checked.map_err(|obstacle| {
             tracing::debug!(%obstacle, "a lock call that has waited fails with a write conflict");
+            conflict.reason = ConflictReason::PessimisticRetry;
             tikv::Error::WriteConflict(conflict.into())
         })
     }
 
-    /// Moves the transaction to a new snapshot, if all its reads have the same results there.
-    async fn move_snapshot(&self) -> Result<(), Obstacle> {
+    /// Checks that all reads have the same results in a new snapshot. Moves the transaction there,
+    /// unless its snapshot is pinned.
+    async fn compare_and_move(&self, is_concurrent: bool) -> Result<(), Obstacle> {
         loop {
             let (old, reads) = {
                 let state = self.state();
-                state.ensure_all_reads_known()?;
+                state.ensure_reads_known(is_concurrent)?;
                 (state.snapshot.clone(), state.reads.clone())
             };
             let new = self.within(self.timeouts.timestamp, self.client.snapshot());
@@ -235,13 +262,13 @@ impl ReadCheck {
 
             // If the lock call was dropped, the program may have read more meanwhile.
             let mut state = self.state();
-            state.ensure_all_reads_known()?;
+            state.ensure_reads_known(is_concurrent)?;
             if state.reads.added_bytes() > reads.added_bytes() {
                 continue;
             }
             // The check of a concurrent call may have taken a later snapshot.
             let is_later = comparison.new.timestamp() > state.snapshot.timestamp();
-            if is_later && !self.is_moved_by_program(&state) {
+            if is_later && !state.is_pinned && !self.is_moved_by_program(&state) {
                 self.txn.continue_in(&comparison.new)?;
                 state.snapshot = comparison.new;
             }
@@ -259,5 +286,14 @@ impl ReadCheck {
 
     fn state(&self) -> MutexGuard<'_, CheckState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for ReadCheck {
+    fn drop(&mut self) {
+        let state = self.state();
+        if state.is_pinned {
+            self.start_timestamps.remove(state.snapshot.timestamp());
+        }
     }
 }

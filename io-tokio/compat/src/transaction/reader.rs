@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use tikv::{Key, KeyRange, Snapshot, Transaction, TransactionClient};
+use tikv::{Key, KeyRange, Snapshot, TransactionClient};
 
 use super::options::TransactionOptions;
 use super::read_check::ReadCheck;
@@ -36,7 +36,7 @@ pub(super) struct Reader<'a> {
     /// Set in a pessimistic transaction.
     pub(super) check: Option<&'a ReadCheck>,
     /// Set in a snapshot at the [start timestamp](super::start_timestamps) of such a transaction.
-    pub(super) owner: Option<(&'a Weak<Transaction>, &'a Snapshot)>,
+    pub(super) owner: Option<(&'a Weak<ReadCheck>, &'a Snapshot)>,
     pub(super) lock_retries: Option<&'a LockRetries>,
 }
 
@@ -74,14 +74,15 @@ impl Reader<'_> {
         let mut lock_retries = self.lock_retries.map(|it| (it.backoff.clone(), &it.client));
         loop {
             let began = self.check.map(|check| (check, check.timestamp()));
-            let result = read().await;
-            if let Some((owner, snapshot)) = self.owner
-                && let Some(txn) = owner.upgrade()
-            {
-                txn.note_writers_of(snapshot);
-            }
-            let error = match (result, began) {
-                (Ok(result), None) => return Ok(result),
+            let error = match (read().await, began) {
+                (Ok(result), None) => {
+                    if let Some((owner, snapshot)) = self.owner
+                        && let Some(check) = owner.upgrade()
+                    {
+                        check.record_in(snapshot, detail, |reads, own| record(&result, reads, own));
+                    }
+                    return Ok(result);
+                }
                 (Ok(result), Some((check, at))) => {
                     if check.record(at, detail, |reads, own| record(&result, reads, own)) {
                         return Ok(result);

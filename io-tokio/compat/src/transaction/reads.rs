@@ -3,6 +3,7 @@
 use std::sync::Weak;
 use std::vec::IntoIter;
 
+use super::read_check::ReadCheck;
 use super::read_set::Detail;
 use super::reader::{LockRetries, Reader};
 use crate::error::Result;
@@ -94,8 +95,8 @@ pub(super) use reads;
 pub struct Snapshot {
     native: tikv::Snapshot,
     lock_retries: Option<LockRetries>,
-    /// The pessimistic transaction that reads at the same timestamp, if any.
-    owner: Option<Weak<tikv::Transaction>>,
+    /// The check of the pessimistic transaction that reads at the same timestamp, if any.
+    owner: Option<Weak<ReadCheck>>,
 }
 
 impl From<tikv::Snapshot> for Snapshot {
@@ -108,7 +109,7 @@ impl Snapshot {
     pub(super) fn new(
         native: tikv::Snapshot,
         lock_retries: Option<LockRetries>,
-        owner: Option<Weak<tikv::Transaction>>,
+        owner: Option<Weak<ReadCheck>>,
     ) -> Self {
         Self {
             native,

@@ -6,45 +6,31 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use tikv::{Timestamp, Transaction};
+use tikv::Timestamp;
 
 /// The transactions of one client whose start timestamps the program has.
-#[derive(Clone, Debug, Default)]
-pub(super) struct StartTimestamps(Arc<Mutex<Entries>>);
-
-type Entries = BTreeMap<Timestamp, Weak<Transaction>>;
-
-/// An entry, which is removed when this is dropped.
 #[derive(Debug)]
-pub(super) struct Registration {
-    timestamps: StartTimestamps,
-    at: Timestamp,
-    /// The only strong reference, so that a snapshot does not keep the transaction open.
-    _txn: Arc<Transaction>,
-}
+pub(super) struct StartTimestamps<T>(Mutex<BTreeMap<Timestamp, Weak<T>>>);
 
-impl StartTimestamps {
-    pub(super) fn register(&self, at: Timestamp, txn: &Transaction) -> Registration {
-        let txn = Arc::new(txn.clone());
-        self.entries().insert(at, Arc::downgrade(&txn));
-        Registration {
-            timestamps: self.clone(),
-            at,
-            _txn: txn,
-        }
+impl<T> StartTimestamps<T> {
+    pub(super) fn new() -> Arc<Self> {
+        Arc::new(StartTimestamps(Mutex::default()))
     }
 
-    pub(super) fn find(&self, at: Timestamp) -> Option<Weak<Transaction>> {
+    pub(super) fn insert(&self, at: Timestamp, txn: &Arc<T>) {
+        self.entries().insert(at, Arc::downgrade(txn));
+    }
+
+    pub(super) fn remove(&self, at: Timestamp) {
+        self.entries().remove(&at);
+    }
+
+    /// The reference is weak, so that a snapshot does not keep the transaction open.
+    pub(super) fn find(&self, at: Timestamp) -> Option<Weak<T>> {
         self.entries().get(&at).cloned()
     }
 
-    fn entries(&self) -> MutexGuard<'_, Entries> {
+    fn entries(&self) -> MutexGuard<'_, BTreeMap<Timestamp, Weak<T>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Drop for Registration {
-    fn drop(&mut self) {
-        self.timestamps.entries().remove(&self.at);
     }
 }

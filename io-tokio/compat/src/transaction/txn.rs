@@ -88,7 +88,7 @@ impl Transaction {
         client: Arc<tikv::TransactionClient>,
         options: TransactionOptions,
         request_timeout: Duration,
-        start_timestamps: &StartTimestamps,
+        start_timestamps: &Arc<StartTimestamps<ReadCheck>>,
     ) -> Self {
         drop_check::on_begin();
         native.make_unpushable();
@@ -141,6 +141,8 @@ impl Transaction {
     /// can overwrite the holder's commit. Read with `get_for_update`.
     pub fn into_native(mut self) -> tikv::Transaction {
         self.ending.hand_over();
+        // The check of a dropped lock call goes on, since the transaction does.
+        self.read_check = None;
         self.context.native.clone()
     }
 
