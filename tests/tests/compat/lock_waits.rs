@@ -497,3 +497,17 @@ async fn a_transaction_without_contention_sends_one_request_for_each_step() -> R
     assert_eq!(commands.map(|it| requests.count(it)), [1, 0, 1, 1, 1]);
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_reads_the_old_values_while_the_program_holds_the_buffer() -> Result<()> {
+    let (_tikv, client) = start().await;
+    let mut txn = pessimistic(&client).await;
+    txn.put(key("a"), "2").await?;
+    let mut snapshot = client.snapshot(txn.start_timestamp(), Options::default());
+    let buffer = txn.native().buffer();
+    for written in buffer.iter(..) {
+        let old = snapshot.get(written.key().to_vec()).await?;
+        assert_eq!(old.unwrap(), b"1");
+    }
+    Ok(())
+}

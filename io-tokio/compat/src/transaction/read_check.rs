@@ -196,8 +196,12 @@ impl ReadCheck {
         add: impl FnOnce(&mut ReadSet, &MemBuffer),
     ) {
         self.txn.note_writers_of(snapshot);
-        let is_current = self.record(snapshot.timestamp(), detail, add);
-        debug_assert!(is_current, "a pinned snapshot has moved");
+        let mut state = self.state();
+        debug_assert_eq!(state.snapshot.timestamp(), snapshot.timestamp());
+        if state.reads.added_bytes() <= READ_BYTES_MAX {
+            // It does not see the transaction's writes, and the program may hold their buffer.
+            add(state.reads.with_detail(detail), &MemBuffer::new());
+        }
     }
 
     /// Records a key whose insertion TiKV has refused. The key is not locked.
@@ -260,15 +264,18 @@ impl ReadCheck {
                 return Err(Obstacle::ChangedRead);
             }
 
-            // If the lock call was dropped, the program may have read more meanwhile.
             let mut state = self.state();
             state.ensure_reads_known(is_concurrent)?;
+            if state.is_pinned {
+                return Ok(());
+            }
+            // If the lock call was dropped, the program may have read more meanwhile.
             if state.reads.added_bytes() > reads.added_bytes() {
                 continue;
             }
             // The check of a concurrent call may have taken a later snapshot.
             let is_later = comparison.new.timestamp() > state.snapshot.timestamp();
-            if is_later && !state.is_pinned && !self.is_moved_by_program(&state) {
+            if is_later && !self.is_moved_by_program(&state) {
                 self.txn.continue_in(&comparison.new)?;
                 state.snapshot = comparison.new;
             }
