@@ -287,7 +287,7 @@ async fn a_read_that_has_waited_and_is_unchanged_makes_no_earlier_commit_a_confl
 }
 
 #[tokio::test(start_paused = true)]
-async fn into_native_does_not_fail_the_check_of_a_dropped_call() -> Result<()> {
+async fn the_check_of_a_dropped_call_does_not_move_the_snapshot_after_into_native() -> Result<()> {
     let (tikv, client) = start().await;
     let mut txn = pessimistic(&client).await;
     txn.get(key("a")).await?;
@@ -296,6 +296,10 @@ async fn into_native_does_not_fail_the_check_of_a_dropped_call() -> Result<()> {
     assert!(behind_writer(&client, "b=2", dropped).await?.is_err());
     sleep(SECOND / 10).await;
     let native = txn.into_native();
+    sleep(SECOND).await;
+    assert_eq!(native.get("b").await?.unwrap(), "1");
+    let error = native.put("c", "2").await.unwrap_err();
+    assert!(matches!(error, tikv::Error::WriteConflict(_)), "{error}");
     native.put("c", "2").await?;
     native.commit().await?;
     Ok(())

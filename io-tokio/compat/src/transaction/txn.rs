@@ -138,11 +138,10 @@ impl Transaction {
     /// Converts into the native transaction, which has no drop check.
     ///
     /// **Its lock calls report no conflict after a wait**, so a write that depends on a plain read
-    /// can overwrite the holder's commit. Read with `get_for_update`.
+    /// can overwrite the holder's commit. Read with `get_for_update`. Only a lock call that was
+    /// dropped before the conversion can still make the next one fail with its conflict.
     pub fn into_native(mut self) -> tikv::Transaction {
         self.ending.hand_over();
-        // The check of a dropped lock call goes on, since the transaction does.
-        self.read_check = None;
         self.context.native.clone()
     }
 
@@ -327,7 +326,8 @@ impl Transaction {
         Ok(&self.context.native)
     }
 
-    /// Ends the check of a dropped lock call, which would keep the locks while PD is down.
+    /// Ends the check of a dropped lock call. It would keep the locks while PD is down, or move the
+    /// snapshot after `into_native`, when reads are not recorded.
     fn stop_checks(&self) {
         if let Some(check) = &self.read_check {
             check.stop();
