@@ -6,7 +6,7 @@
 use futures_util::future::join_all;
 use tikv_client::{Error, Result, Timestamp, TimestampExt};
 use tikv_client::{TransactionClient, TransactionOptions as Options};
-use tikv_mock::Failure;
+use tikv_mock::{Cluster, Failure};
 use tikv_tests::kit::{Requests, fail_for_key, fail_once, two_phase};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -286,21 +286,59 @@ async fn a_read_that_has_waited_and_is_unchanged_makes_no_earlier_commit_a_confl
     Ok(())
 }
 
-#[tokio::test(start_paused = true)]
-async fn the_check_of_a_dropped_call_does_not_move_the_snapshot_after_into_native() -> Result<()> {
+/// Reads `read` and drops a lock call, then converts the transaction during the check of that call.
+/// The holder has changed `b`.
+async fn converted_during_a_check(read: &str) -> Result<(Cluster, tikv::Transaction)> {
     let (tikv, client) = start().await;
     let mut txn = pessimistic(&client).await;
-    txn.get(key("a")).await?;
+    txn.get(key(read)).await?;
+    // With a primary, later lock calls do not queue behind the dropped one.
+    txn.put(key("own"), "1").await?;
     fail_once(&tikv, "BatchGet", Failure::Delay(SECOND));
     let dropped = async { Ok(timeout(SECOND / 10, lock_guard(&mut txn, "put")).await) };
     assert!(behind_writer(&client, "b=2", dropped).await?.is_err());
     sleep(SECOND / 10).await;
-    let native = txn.into_native();
+    Ok((tikv, txn.into_native()))
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_check_of_a_dropped_call_does_not_move_the_snapshot_after_into_native() -> Result<()> {
+    let (_tikv, native) = converted_during_a_check("a").await?;
     sleep(SECOND).await;
     assert_eq!(native.get("b").await?.unwrap(), "1");
-    let error = native.put("c", "2").await.unwrap_err();
-    assert!(matches!(error, tikv::Error::WriteConflict(_)), "{error}");
     native.put("c", "2").await?;
+    native.commit().await?;
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_check_of_a_dropped_call_reports_a_changed_read_after_into_native() -> Result<()> {
+    for delay in [None, Some(2 * SECOND)] {
+        let (_tikv, native) = converted_during_a_check("b").await?;
+        if let Some(delay) = delay {
+            sleep(delay).await;
+        }
+        let error = native.put("b", "2").await.unwrap_err();
+        assert!(matches!(error, tikv::Error::WriteConflict(_)), "{error}");
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn into_native_does_not_fail_a_lock_call_that_is_in_its_check() -> Result<()> {
+    let (tikv, client) = start().await;
+    let mut txn = pessimistic(&client).await;
+    txn.get(key("a")).await?;
+    fail_once(&tikv, "BatchGet", Failure::Delay(SECOND));
+    let clone = txn.native().clone();
+    let call = async { Ok(clone.get_for_update("guard").await?) };
+    let convert = async {
+        sleep(SECOND).await;
+        txn.into_native()
+    };
+    let (locked, native) = tokio::join!(behind_writer(&client, "b=2", call), convert);
+    locked?;
+    assert_eq!(native.get("b").await?.unwrap(), "1");
     native.commit().await?;
     Ok(())
 }

@@ -83,6 +83,9 @@ struct CheckState {
     is_pinned: bool,
     /// Whether the program may have read through the native transaction. That pins the snapshot.
     has_native_reads: bool,
+    /// Whether the transaction has become a native one. Its reads are no longer recorded, so the
+    /// snapshot does not move.
+    is_handed_over: bool,
     reads: Reads,
 }
 
@@ -119,6 +122,7 @@ impl ReadCheck {
                 snapshot: txn.snapshot(),
                 is_pinned: false,
                 has_native_reads: false,
+                is_handed_over: false,
                 reads: Reads::default(),
             }),
         });
@@ -221,6 +225,11 @@ impl ReadCheck {
         self.txn.read_timestamp() != state.snapshot.timestamp()
     }
 
+    /// Lets running checks finish without moving the snapshot.
+    pub(super) fn hand_over(&self) {
+        self.state().is_handed_over = true;
+    }
+
     /// Makes running and later checks fail at once.
     pub(super) fn stop(&self) {
         self.stop_signal.close();
@@ -248,7 +257,7 @@ impl ReadCheck {
     }
 
     /// Checks that all reads have the same results in a new snapshot. Moves the transaction there,
-    /// unless its snapshot is pinned.
+    /// unless its snapshot is pinned or it was handed over.
     async fn compare_and_move(&self, is_concurrent: bool) -> Result<(), Obstacle> {
         loop {
             let (old, reads) = {
@@ -266,7 +275,7 @@ impl ReadCheck {
 
             let mut state = self.state();
             state.ensure_reads_known(is_concurrent)?;
-            if state.is_pinned {
+            if state.is_pinned || state.is_handed_over {
                 return Ok(());
             }
             // If the lock call was dropped, the program may have read more meanwhile.

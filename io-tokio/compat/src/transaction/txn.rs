@@ -138,10 +138,14 @@ impl Transaction {
     /// Converts into the native transaction, which has no drop check.
     ///
     /// **Its lock calls report no conflict after a wait**, so a write that depends on a plain read
-    /// can overwrite the holder's commit. Read with `get_for_update`. Only a lock call that was
-    /// dropped before the conversion can still make the next one fail with its conflict.
+    /// can overwrite the holder's commit. Read with `get_for_update`. A lock call that has
+    /// already waited finishes its check. If it was dropped, a later one can fail with its conflict.
     pub fn into_native(mut self) -> tikv::Transaction {
         self.ending.hand_over();
+        // Taken, so that the drop of `self` does not stop a running check.
+        if let Some(check) = self.read_check.take() {
+            check.hand_over();
+        }
         self.context.native.clone()
     }
 
@@ -326,8 +330,7 @@ impl Transaction {
         Ok(&self.context.native)
     }
 
-    /// Ends the check of a dropped lock call. It would keep the locks while PD is down, or move the
-    /// snapshot after `into_native`, when reads are not recorded.
+    /// Ends the check of a dropped lock call, which would keep the locks while PD is down.
     fn stop_checks(&self) {
         if let Some(check) = &self.read_check {
             check.stop();
