@@ -286,24 +286,25 @@ async fn a_read_that_has_waited_and_is_unchanged_makes_no_earlier_commit_a_confl
     Ok(())
 }
 
-/// Reads `read` and drops a lock call, then converts the transaction during the check of that call.
-/// The holder has changed `b`.
-async fn converted_during_a_check(read: &str) -> Result<(Cluster, tikv::Transaction)> {
+/// Converts a transaction during the check of a dropped lock call. It has read one key before the
+/// call, and one during the check. The holder has changed `b`.
+async fn converted_during_a_check(reads: [&str; 2]) -> Result<(Cluster, tikv::Transaction)> {
     let (tikv, client) = start().await;
     let mut txn = pessimistic(&client).await;
-    txn.get(key(read)).await?;
+    txn.get(key(reads[0])).await?;
     // With a primary, later lock calls do not queue behind the dropped one.
     txn.put(key("own"), "1").await?;
     fail_once(&tikv, "BatchGet", Failure::Delay(SECOND));
     let dropped = async { Ok(timeout(SECOND / 10, lock_guard(&mut txn, "put")).await) };
     assert!(behind_writer(&client, "b=2", dropped).await?.is_err());
     sleep(SECOND / 10).await;
+    txn.get(key(reads[1])).await?;
     Ok((tikv, txn.into_native()))
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_check_of_a_dropped_call_does_not_move_the_snapshot_after_into_native() -> Result<()> {
-    let (_tikv, native) = converted_during_a_check("a").await?;
+    let (_tikv, native) = converted_during_a_check(["a", "a"]).await?;
     sleep(SECOND).await;
     assert_eq!(native.get("b").await?.unwrap(), "1");
     native.put("c", "2").await?;
@@ -313,8 +314,13 @@ async fn the_check_of_a_dropped_call_does_not_move_the_snapshot_after_into_nativ
 
 #[tokio::test(start_paused = true)]
 async fn the_check_of_a_dropped_call_reports_a_changed_read_after_into_native() -> Result<()> {
-    for delay in [None, Some(2 * SECOND)] {
-        let (_tikv, native) = converted_during_a_check("b").await?;
+    for (reads, delay) in [
+        (["b", "b"], None),
+        (["b", "b"], Some(2 * SECOND)),
+        (["a", "b"], None),
+        (["a", "b"], Some(2 * SECOND)),
+    ] {
+        let (_tikv, native) = converted_during_a_check(reads).await?;
         if let Some(delay) = delay {
             sleep(delay).await;
         }

@@ -275,7 +275,7 @@ impl ReadCheck {
 
             let mut state = self.state();
             state.ensure_reads_known(is_concurrent)?;
-            if state.is_pinned || state.is_handed_over {
+            if state.is_pinned {
                 return Ok(());
             }
             // If the lock call was dropped, the program may have read more meanwhile.
@@ -284,7 +284,7 @@ impl ReadCheck {
             }
             // The check of a concurrent call may have taken a later snapshot.
             let is_later = comparison.new.timestamp() > state.snapshot.timestamp();
-            if is_later && !self.is_moved_by_program(&state) {
+            if is_later && !state.is_handed_over && !self.is_moved_by_program(&state) {
                 self.txn.continue_in(&comparison.new)?;
                 state.snapshot = comparison.new;
             }

@@ -138,8 +138,10 @@ impl Transaction {
     /// Converts into the native transaction, which has no drop check.
     ///
     /// **Its lock calls report no conflict after a wait**, so a write that depends on a plain read
-    /// can overwrite the holder's commit. Read with `get_for_update`. A lock call that has
-    /// already waited finishes its check. If it was dropped, a later one can fail with its conflict.
+    /// can overwrite the holder's commit. Read with `get_for_update`.
+    ///
+    /// A check of the reads that has already begun finishes, and a rollback waits for it. If its
+    /// lock call was dropped, a later one can fail with its conflict.
     pub fn into_native(mut self) -> tikv::Transaction {
         self.ending.hand_over();
         // Taken, so that the drop of `self` does not stop a running check.
