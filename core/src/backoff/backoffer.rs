@@ -9,9 +9,10 @@ use smallvec::SmallVec;
 
 use super::budget::UNLIMITED;
 use super::delays::{base_ms, draw_ms, is_excluded, is_lock};
+use super::timeout_cause::keeps_earlier_cause;
 use crate::base::{
-    BackoffKind, DeadlineExceeded, Error, Instant, LastCause, Locked, Random, Result,
-    TransportError, Unavailable, Why,
+    BackoffKind, DeadlineExceeded, Error, Instant, LastCause, Locked, Random, Result, Unavailable,
+    Why,
 };
 use crate::plant;
 
@@ -171,7 +172,8 @@ impl Backoffer {
         if history.causes.len() == CAUSES_KEPT {
             history.causes.remove(0);
         }
-        history.causes.push(Cause { at, error });
+        let backoff = Duration::ZERO;
+        history.causes.push(Cause { at, error, backoff });
         history.failures = history.failures.saturating_add(1);
     }
 
@@ -180,6 +182,9 @@ impl Backoffer {
         let completed = &mut self.completed[kind as usize];
         *completed = completed.saturating_add(1);
         let history = self.history.get_or_insert_default();
+        if let Some(cause) = history.causes.last_mut() {
+            cause.backoff = delay;
+        }
         history.total += delay;
         if is_excluded(kind) {
             history.excluded += delay;
@@ -349,12 +354,16 @@ impl Backoffer {
 
     /// The error for a deadline that passed during `waiting_for`. `last` is the most recent error.
     pub(crate) fn deadline_exceeded(&self, waiting_for: Why, last: Option<Error>) -> Error {
-        let earlier = self.last_cause();
-        let cause = match (last, earlier) {
-            (Some(last), Some(earlier)) if was_cut_short(&last, earlier) => Some(earlier.clone()),
-            (Some(last), _) => Some(last),
-            (None, earlier) => earlier.cloned(),
+        let earlier = self.history.as_ref().and_then(|h| h.causes.last());
+        let deadline = self.deadline.unwrap_or(Instant::FAR_FUTURE);
+        let is_cut_short = |last: &Error| {
+            earlier.is_some_and(|earlier| {
+                let retried_for = deadline.since(earlier.at + earlier.backoff);
+                keeps_earlier_cause(&earlier.error, last, retried_for)
+            })
         };
+        let last = last.filter(|last| !is_cut_short(last));
+        let cause = last.or_else(|| self.last_cause().cloned());
         let exceeded = DeadlineExceeded::new(waiting_for, self.attempts(), cause);
         Error::DeadlineExceeded(Box::new(exceeded))
     }
@@ -363,24 +372,6 @@ impl Backoffer {
         let last = self.history.as_ref()?.causes.last()?;
         Some(&last.error)
     }
-}
-
-/// Whether the deadline passed while connecting to an address to which connecting has just failed.
-/// The `earlier` error is then the better cause, because it says why connecting fails.
-fn was_cut_short(last: &Error, earlier: &Error) -> bool {
-    let Error::Transport(last) = last else {
-        return false;
-    };
-    let Error::Transport(earlier) = earlier else {
-        return false;
-    };
-    matches!(
-        (&last.error, &earlier.error),
-        (
-            TransportError::Deadline { address, sent: false },
-            TransportError::Connect { address: failed, .. },
-        ) if address == failed
-    )
 }
 
 /// The failures and backoffs of an operation. A forked backoffer has a copy.
@@ -420,6 +411,8 @@ struct EarlyEnd {
 struct Cause {
     at: Instant,
     error: Error,
+    /// The backoff that has followed the failure.
+    backoff: Duration,
 }
 
 impl BackoffHistory {

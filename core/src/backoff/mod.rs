@@ -11,6 +11,7 @@
 //! | `jitter` | the delays of an application's own retry loops |
 //! | `budget` | the total backoff time of each operation |
 //! | `backoffer` | the state of one call, and its error when it gives up |
+//! | `timeout_cause` | the failure that a timeout reports |
 //! | `service` | the server or leader whose recovery ends a backoff |
 //! | `recoveries` | the calls that wait for a recovery, and the rate at which they retry |
 //!
@@ -27,6 +28,7 @@ mod recoveries;
 mod service;
 #[cfg(test)]
 mod tests;
+mod timeout_cause;
 
 pub(crate) use backoffer::Backoffer;
 pub(crate) use delays::{base_ms, draw_ms, is_requested_wait};
@@ -34,3 +36,4 @@ pub(crate) use jitter::Delays;
 pub use jitter::Jitter;
 pub(crate) use recoveries::Recoveries;
 pub(crate) use service::{Awaited, Service, awaited_services};
+pub(crate) use timeout_cause::LONG_WAIT;

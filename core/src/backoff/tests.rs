@@ -2,6 +2,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use super::backoffer::*;
+use super::timeout_cause::{LONG_WAIT, keeps_earlier_cause};
 use crate::base::{BackoffKind, Error, Instant, Locked, Random, Result, TransportError, Why};
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -371,6 +372,40 @@ fn a_connection_attempt_that_the_deadline_cuts_short_keeps_the_earlier_cause() {
         let late = TransportError::Deadline { address, sent }.at(None);
         let error = backoffer.deadline_exceeded(Why::Response, Some(late));
         assert_eq!(error.to_string().contains("refused"), is_kept, "{error}");
+    }
+}
+
+#[test]
+fn a_request_that_the_deadline_cuts_short_keeps_a_better_cause() {
+    let late = |address: &str, sent| {
+        let address = address.into();
+        TransportError::Deadline { address, sent }.at(None)
+    };
+    let refused = TransportError::Connect {
+        address: "a:1".into(),
+        message: "refused".into(),
+    };
+    let refused = refused.at(None);
+    let locked = locked(Duration::ZERO);
+    let conflict = Error::Restart { message: "".into() };
+    let no_replica = Error::NoReplica { region: 1 };
+    let short = LONG_WAIT - Duration::from_millis(1);
+    let table = [
+        (&refused, late("a:1", false), LONG_WAIT, true),
+        (&refused, late("a:1", true), short, false),
+        (&refused, late("b:1", false), short, false),
+        (&locked, late("a:1", true), short, true),
+        (&locked, late("a:1", false), short, true),
+        (&locked, late("a:1", true), LONG_WAIT, false),
+        (&locked, refused.clone(), short, false),
+        (&locked, no_replica.clone(), short, false),
+        (&conflict, late("a:1", true), short, true),
+        (&conflict, late("a:1", true), LONG_WAIT, false),
+        (&no_replica, late("a:1", true), short, false),
+    ];
+    for (earlier, last, retried_for, is_kept) in table {
+        let kept = keeps_earlier_cause(earlier, &last, retried_for);
+        assert_eq!(kept, is_kept, "{earlier}, {last}, {retried_for:?}");
     }
 }
 

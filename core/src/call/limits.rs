@@ -4,16 +4,11 @@
 //! timeout ends. [`Limits::uses_defaults`] decides whether they apply. Shared work has a budget of
 //! its own, so a caller with more time [starts it again](Call::wait_for_shared).
 
-use std::time::Duration;
-
 use super::Call;
-use crate::backoff::{budget, is_requested_wait};
+use crate::backoff::{LONG_WAIT, budget, is_requested_wait};
 use crate::base::config::DEFAULT_BACKOFF_WEIGHT;
 use crate::base::{BackoffKind, Error, Instant, Result, Why, earliest};
 use crate::task::until;
-
-/// A timeout after a wait of this length reports the cause of the wait, not an earlier failure.
-const LONG_WAIT: Duration = Duration::from_millis(250);
 
 /// The limits that a call has been given.
 #[derive(Clone, Copy, Debug)]
@@ -128,8 +123,8 @@ impl Call<'_> {
 
             let now = self.now();
             let kind = failure.reason;
-            self.backoff.remember(failure.last.clone(), now);
             self.backoff.slept(kind, now.since(joined_at));
+            self.backoff.remember(failure.last.clone(), now);
             self.backoff.has_budget = self.uses_default_limits(kind);
             if !self.may_back_off() || self.backoff.is_exhausted(kind) {
                 return Err(Error::Unavailable(failure));

@@ -12,6 +12,7 @@ mod commits;
 mod connections;
 mod feeds;
 mod liveness;
+mod lock_timeouts;
 mod locks;
 mod recorders;
 mod routing;
@@ -33,6 +34,7 @@ fn scrapes() -> Vec<&'static Scrape> {
         connections::SCRAPES,
         feeds::SCRAPES,
         liveness::SCRAPES,
+        lock_timeouts::SCRAPES,
         locks::SCRAPES,
         routing::SCRAPES,
     ];

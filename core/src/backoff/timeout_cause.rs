@@ -1,0 +1,36 @@
+//! Decides which failure a timeout reports as its cause.
+//!
+//! The deadline of a call also ends its request in flight. That failure is the call's last one, but
+//! it may say nothing about the server.
+
+use std::time::Duration;
+
+use crate::base::{Error, TransportError};
+
+/// A timeout after a wait of this length reports the cause of the wait, not an earlier failure.
+pub(crate) const LONG_WAIT: Duration = Duration::from_millis(250);
+
+/// Whether a timeout reports the `earlier` failure instead of the `last`. `retried_for` is the time
+/// from the retry after `earlier` until the deadline.
+pub(super) fn keeps_earlier_cause(earlier: &Error, last: &Error, retried_for: Duration) -> bool {
+    let Error::Transport(last) = last else {
+        return false;
+    };
+    match (earlier, &last.error) {
+        // The earlier error says why connecting to this address fails.
+        (Error::Transport(earlier), TransportError::Deadline { address, sent }) => {
+            let failed_to_connect = matches!(
+                &earlier.error,
+                TransportError::Connect { address: failed, .. } if failed == address
+            );
+            failed_to_connect && !sent
+        }
+        // Another transaction has used up the time, and a healthy server had too little left.
+        _ => {
+            let is_contention = matches!(earlier, Error::Locked(_)) || earlier.is_retryable();
+            let has_timed_out = matches!(last.error, TransportError::Deadline { .. })
+                || last.error.is_response_timeout();
+            is_contention && has_timed_out && retried_for < LONG_WAIT
+        }
+    }
+}
