@@ -379,13 +379,17 @@ fn a_connection_attempt_that_the_deadline_cuts_short_keeps_the_earlier_cause() {
 fn a_request_that_the_deadline_cuts_short_keeps_a_better_cause() {
     let late = |address: &str, sent| {
         let address = address.into();
-        TransportError::Deadline { address, sent }.at(None)
+        TransportError::Deadline { address, sent }.at(Some(1))
+    };
+    let late_pd = TransportError::Deadline {
+        address: "pd:1".into(),
+        sent: true,
     };
     let refused = TransportError::Connect {
         address: "a:1".into(),
         message: "refused".into(),
     };
-    let refused = refused.at(None);
+    let refused = refused.at(Some(1));
     let locked = locked(Duration::ZERO);
     let conflict = Error::Restart { message: "".into() };
     let no_replica = Error::NoReplica { region: 1 };
@@ -397,6 +401,7 @@ fn a_request_that_the_deadline_cuts_short_keeps_a_better_cause() {
         (&locked, late("a:1", true), short, true),
         (&locked, late("a:1", false), short, true),
         (&locked, late("a:1", true), LONG_WAIT, false),
+        (&locked, late_pd.at(None), short, false),
         (&locked, refused.clone(), short, false),
         (&locked, no_replica.clone(), short, false),
         (&conflict, late("a:1", true), short, true),

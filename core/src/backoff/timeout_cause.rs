@@ -11,7 +11,7 @@ use crate::base::{Error, TransportError};
 pub(crate) const LONG_WAIT: Duration = Duration::from_millis(250);
 
 /// Whether a timeout reports the `earlier` failure instead of the `last`. `retried_for` is the time
-/// from the retry after `earlier` until the deadline.
+/// from the end of the backoff after `earlier` until the deadline.
 pub(super) fn keeps_earlier_cause(earlier: &Error, last: &Error, retried_for: Duration) -> bool {
     let Error::Transport(last) = last else {
         return false;
@@ -25,12 +25,13 @@ pub(super) fn keeps_earlier_cause(earlier: &Error, last: &Error, retried_for: Du
             );
             failed_to_connect && !sent
         }
-        // Another transaction has used up the time, and a healthy server had too little left.
+        // A store has just reported another transaction, so a short wait for a store is more likely
+        // a round trip than an outage. That response says nothing about PD.
         _ => {
             let is_contention = matches!(earlier, Error::Locked(_)) || earlier.is_retryable();
             let has_timed_out = matches!(last.error, TransportError::Deadline { .. })
                 || last.error.is_response_timeout();
-            is_contention && has_timed_out && retried_for < LONG_WAIT
+            is_contention && has_timed_out && last.store.is_some() && retried_for < LONG_WAIT
         }
     }
 }

@@ -123,6 +123,7 @@ impl Call<'_> {
 
             let now = self.now();
             let kind = failure.reason;
+            // The wait came before the failure, so it must not count as the backoff after it.
             self.backoff.slept(kind, now.since(joined_at));
             self.backoff.remember(failure.last.clone(), now);
             self.backoff.has_budget = self.uses_default_limits(kind);
