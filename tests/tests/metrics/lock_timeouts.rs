@@ -1,5 +1,5 @@
-//! A timeout behind a lock has the lock as its cause, in its error and in the metrics, whichever
-//! step of the retries its deadline ends.
+//! A timeout behind a lock has the lock as its cause, in its error and in the metrics, even if a
+//! request to a store is in flight at its deadline.
 
 use std::time::Duration;
 
