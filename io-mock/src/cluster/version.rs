@@ -164,6 +164,9 @@ pub(crate) enum Feature {
     MaxTsCheck,
     /// TiKV: waits for shared locks take part in deadlock detection.
     SharedLockDeadlocks,
+    /// TiKV: a follower needs no read index for a version up to which it has all data.
+    #[cfg(feature = "sim")]
+    LocalFollowerReads,
     /// TiKV: `RawCASRequest.delete`.
     CompareAndDelete,
     /// TiKV: `max_keys_read` and `paging_size_bytes` of the coprocessor.
@@ -184,6 +187,8 @@ impl Feature {
             Feature::FailedScatterIds => patch(5),
             Feature::SharedLocks | Feature::CommitTsOfReads => patch(6),
             Feature::QueryRegion | Feature::MaxTsCheck => patch(7),
+            #[cfg(feature = "sim")]
+            Feature::LocalFollowerReads => ServerVersion::MASTER,
             Feature::GcStates
             | Feature::NewLookUps
             | Feature::IdRanges

@@ -24,8 +24,9 @@ const LOW_BYTES_PER_SECOND: u64 = 500;
 const SLOW_HANDSHAKE: Duration = Duration::from_millis(1_200);
 /// Smaller than most requests.
 const SMALL_BUFFER_BYTES: usize = 64;
-/// `NO_ERROR`, `INTERNAL_ERROR`, `REFUSED_STREAM`, `CANCEL` and `ENHANCE_YOUR_CALM`.
-const HTTP2_CODES: [u32; 5] = [0, 2, 7, 8, 11];
+/// `NO_ERROR`, `INTERNAL_ERROR`, `PROTOCOL_ERROR`, `CANCEL` and `ENHANCE_YOUR_CALM`. `REFUSED_STREAM`
+/// is absent: it promises that a call was not executed, and these faults also hit executed ones.
+const HTTP2_CODES: [u32; 5] = [0, 2, 1, 8, 11];
 /// The number of drivers whose recovery is checked.
 const KEPT_MAX: usize = 2;
 
@@ -90,7 +91,8 @@ impl Connections {
 
     pub(super) fn admission(&self, state: &SimState, client: ClientId, node: Node) -> Admission {
         let link = state.network.link_state(client, node);
-        match (link.outage, self.connect_fault(state, client, node)) {
+        let outage = link.outage.or(state.network.failing_connects);
+        match (outage, self.connect_fault(state, client, node)) {
             _ if state.now < link.cut_until.max(link.deaf_until) => Admission::Lost,
             (Some(Outage::Blackhole), _) | (_, Some(NetworkFault::LostConnects)) => Admission::Lost,
             (Some(_), _) | (_, Some(NetworkFault::RefusedConnects)) => Admission::Refused,
@@ -117,7 +119,8 @@ impl Connections {
         user_timeout: Option<Duration>,
     ) -> (Stream, Stream) {
         let usual = state.config.latency;
-        let latency = self.rng.duration(usual.min..=usual.typical);
+        let distance = state.network.link_state(client, node).distance;
+        let latency = self.rng.duration(usual.min..=usual.typical) + distance;
         let link = Link::default().latency(latency);
         let set_up = match self.connect_fault(state, client, node) {
             Some(NetworkFault::SlowHandshakes) => SLOW_HANDSHAKE,
@@ -239,7 +242,7 @@ impl Open {
                 || link.outage == Some(Outage::Blackhole)
                 || fault == Some(NetworkFault::LostPackets),
             loses_responses: now < link.deaf_until,
-            stops_reading: fault == Some(NetworkFault::StoppedReader),
+            stops_reading: now < link.paused_until || fault == Some(NetworkFault::StoppedReader),
             link: match fault {
                 Some(NetworkFault::HighLatency) => usual.latency(latency + HIGH_LATENCY),
                 Some(NetworkFault::LowBandwidth) => usual.bytes_per_second(LOW_BYTES_PER_SECOND),
@@ -251,10 +254,10 @@ impl Open {
             wanted.apply(&self.connection);
         }
         let ends = [self.fault.map(|it| it.1), slowness.map(|it| it.0)];
-        let ends = ends
-            .into_iter()
-            .flatten()
-            .chain([link.cut_until, link.deaf_until]);
+        let ends =
+            ends.into_iter()
+                .flatten()
+                .chain([link.cut_until, link.deaf_until, link.paused_until]);
         ends.filter(|at| now < *at)
             .min()
             .unwrap_or(Instant::FAR_FUTURE)

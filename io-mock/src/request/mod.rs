@@ -495,6 +495,19 @@ pub fn handle_pd_request(
     member: usize,
     command: Command,
 ) -> Result<Response, GrpcError> {
+    let mut metadata = command.metadata().iter();
+    let allows_follower = metadata.any(|(name, _)| *name == "pd-allow-follower-handle");
+    handle_pd_call(cluster, now_ms, member, command, allows_follower)
+}
+
+/// As [`handle_pd_request`], for a call whose headers say whether a follower may serve it.
+pub(crate) fn handle_pd_call(
+    cluster: &mut ClusterState,
+    now_ms: u64,
+    member: usize,
+    command: Command,
+    allows_follower: bool,
+) -> Result<Response, GrpcError> {
     // Requests about members are not rate limited.
     if !matches!(command, Command::GetMembers(_) | Command::GetClusterInfo(_))
         && let Some(refusal) = cluster.pd_mut().check_rate(member, command.path())?
@@ -511,10 +524,6 @@ pub fn handle_pd_request(
     if matches!(command, Command::GetMetadata(_)) {
         cluster.pd_mut().publish_safe_points();
     }
-    let allows_follower = command
-        .metadata()
-        .iter()
-        .any(|(name, _)| *name == "pd-allow-follower-handle");
     match command {
         Command::BatchScanRegions(scan) => {
             let found = cluster

@@ -33,6 +33,8 @@
 //!   `settle` during commits. Checks: a serial replay, in the order of real time.
 //! - `sick_server`: calls of every kind, while one server stays sick for minutes. Checks: soon after
 //!   its leaders have moved, the client does as well as a new one; no outcome becomes worse.
+//! - `side_effects`: calls across zones during and after a fault, and on 100 overloaded stores.
+//!   Checks: the client's checks of health do no lasting harm, and their cost is bounded.
 //! - `txn_register`: reads, writes and updates in one call, beside transactions. Checks: each key
 //!   is linearizable; commits are ordered by real time.
 //! - `write_skew`: switch one of two lamps. Checks: never both off if the other one is locked.
@@ -59,8 +61,8 @@
 //!
 //! In seeds whose last digit is 6, messages take no time, and most clients have a timeout near the
 //! time of a commit. A loop of retries without a wait then stops the clock, which is the violation
-//! "retry without a wait". `progress`, `sick_server` and runs with `--server-timing false` keep
-//! their latency.
+//! "retry without a wait". `progress`, `sick_server`, `side_effects` and runs with
+//! `--server-timing false` keep their latency.
 //!
 //! # Runs without faults
 //!
@@ -113,6 +115,7 @@ pub mod scans;
 mod serializable;
 mod settling;
 mod sick_server;
+mod side_effects;
 mod tuning;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod txn_register;
@@ -198,6 +201,7 @@ workloads! {
     Serializable = serializable, "serializable";
     GroupCommit = group_commit, "group-commit";
     SickServer = sick_server, "sick-server";
+    SideEffects = side_effects, "side-effects";
 }
 
 /// The shortest time to live of locks in runs without faults, as a time and as a number of the
@@ -320,10 +324,12 @@ impl Workload {
             Workload::Feed => feed::draw_cluster(run),
             Workload::Progress => run.fault_free().configure(progress::configure),
             Workload::SickServer => run.fault_free().configure(sick_server::configure),
+            Workload::SideEffects => run.fault_free().configure(side_effects::configure),
             _ => run,
         };
         let (timing, run) = match (self, server_timing) {
-            (_, Some(false)) => (Timing::default(), run),
+            // That workload tells zones apart by the time of a call.
+            (_, Some(false)) | (Workload::SideEffects, _) => (Timing::default(), run),
             // The bounds of these workloads are multiples of the latency.
             (Workload::Progress | Workload::SickServer, _) => (Timing::full(run.config()), run),
             _ if seed % 10 == 6 => (
@@ -395,7 +401,10 @@ impl Workload {
     /// Runs the workload and all checks.
     pub(crate) async fn check(self, sim: Sim) -> CheckResult {
         // These workloads have outages of their own, in which locks expire.
-        if !matches!(self, Workload::Progress | Workload::SickServer) {
+        if !matches!(
+            self,
+            Workload::Progress | Workload::SickServer | Workload::SideEffects
+        ) {
             sim.watch_lock_expiry();
         }
         sim.watch_reasons();

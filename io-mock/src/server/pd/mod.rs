@@ -187,7 +187,13 @@ impl PdServer {
             .ok_or_else(|| Status::unimplemented(format!("unknown method {path}")))?
             .map_err(grpc::unreadable)?;
         let answer = |at: unary::PdCallContext<'_>| {
-            let answer = request::handle_pd_request(at.cluster, at.now_ms, at.member, command);
+            let answer = request::handle_pd_call(
+                at.cluster,
+                at.now_ms,
+                at.member,
+                command,
+                follower_allowed,
+            );
             Ok(answer.map_err(grpc::status)?.encode())
         };
         self.with(answer, follower_allowed).await

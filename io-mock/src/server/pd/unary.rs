@@ -44,7 +44,7 @@ calls! {
     "/pdpb.PD/GetPrevRegion", "/routerpb.Router/GetPrevRegion" => |at, request| at.cluster.pd().get_prev_region(at.member, at.follower_allowed, request);
     "/pdpb.PD/GetRegionByID", "/routerpb.Router/GetRegionByID" => |at, request| at.cluster.pd().get_region_by_id(at.member, at.follower_allowed, request);
     "/pdpb.PD/ScanRegions" => |at, request| at.cluster.pd().scan_regions(at.member, at.follower_allowed, request);
-    "/pdpb.PD/BatchScanRegions", "/routerpb.Router/BatchScanRegions" => |at, request| at.cluster.pd().batch_scan_regions(at.member, at.follower_allowed, request);
+    "/routerpb.Router/BatchScanRegions" => |at, request| at.cluster.pd().batch_scan_regions(at.member, at.follower_allowed, request);
     "/routerpb.Router/GetStore" => |at, request| at.cluster.pd_get_store(at.now_ms, at.member, request);
     "/routerpb.Router/GetAllStores" => |at, request| at.cluster.pd_get_all_stores(at.now_ms, at.member, request);
     "/pdpb.PD/GetClusterConfig" => |at, request| at.cluster.pd().get_cluster_config(at.member, request);

@@ -205,6 +205,9 @@ impl Driver for SimDriver {
         if let Some(tally) = &mut *self.tally() {
             tally.count(&action);
         }
+        if let Action::Send(rpc) = action {
+            self.client.shared.lock().count_check(self.client.id, rpc);
+        }
         // Also with a real driver, whose files would not be deterministic.
         if let Action::CreateSpillFile(_) = action {
             let shared = self.client.shared.clone();

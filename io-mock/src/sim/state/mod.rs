@@ -10,6 +10,7 @@
 //! faults.
 
 mod calls;
+pub(crate) mod check_traffic;
 pub(crate) mod clients;
 mod event_queue;
 pub(crate) mod faults;
@@ -131,6 +132,8 @@ pub(crate) struct SimState {
     pub(crate) logs_notes: bool,
     /// Raw writes in the order in which they were applied.
     pub(crate) raw_writes: Vec<(Key, RawWrite)>,
+    /// `None` unless a workload counts them.
+    pub(crate) checks: Option<Vec<check_traffic::CheckMessage>>,
     /// See [`Shared::on_next_access`].
     on_access: Option<AccessHook>,
 }
@@ -229,6 +232,7 @@ impl SimState {
             call_log: None,
             logs_notes: false,
             raw_writes: Vec::new(),
+            checks: None,
             on_access: None,
             cluster,
             config,

@@ -140,12 +140,21 @@ impl SimState {
             };
             return self.keep_until(ready_at, node, address, stage);
         }
+        // The execution may change whether the next such read needs a read index.
+        let to_leader = self
+            .read_index_source(node, asked)
+            .map_or(Duration::ZERO, |it| self.network.zones.between(node, it));
         let result = match self.execute(client, node, asked, whole, address) {
             ServeResult::Reply(result) => result,
             other => return other,
         };
+        if let Ok(response) = &result {
+            self.count_check_response(client, node, asked, response);
+        }
         let time = match (node, &result) {
-            (Node::Store(store), Ok(response)) => self.occupy_store(store, asked, response),
+            (Node::Store(store), Ok(response)) => {
+                self.occupy_store(store, asked, response) + to_leader * 2
+            }
             (Node::Pd(_), Ok(_)) if needs_etcd(asked.command) => self.etcd_time(),
             _ => Duration::ZERO,
         };

@@ -9,7 +9,9 @@
 //! | `situation` | the sickness and the callers that a seed draws |
 //! | `rules` | the bounds for the calls |
 //! | `late_response` | the outcome of a write whose leader moves before its response arrives |
+//! | `hidden_leader` | a call whose leader moves without a hint, or whose region splits |
 
+mod hidden_leader;
 mod late_response;
 mod operation;
 mod rules;
@@ -56,11 +58,12 @@ pub(super) fn configure(config: &mut SimConfig) {
 pub(super) async fn run(sim: Sim) -> CheckResult {
     let rng = &mut sim.rng("sick-server");
     sim.shared.lock().streams.remove_in_flight_limit();
-    let situation = Situation::draw(rng, FEED_REGION);
+    let situation = Situation::draw(rng, FEED_REGION).widen(&mut sim.rng("more sicknesses"));
     sim.log(|| format!("{situation:?}"));
     create_regions(&sim, &situation);
     late_response::run(&sim, situation.is_raw, rng).await?;
     call_during_sickness(&sim, &situation).await?;
+    hidden_leader::run(&sim, situation.is_raw, &mut sim.rng("hidden leader")).await?;
     let check = sim.check();
     check.protocol_checks()?;
     check.clients_of_one_run()
@@ -85,6 +88,12 @@ async fn call_during_sickness(sim: &Sim, situation: &Situation) -> CheckResult {
         _ => None,
     };
 
+    // On `master`, followers then serve old versions without their leaders.
+    sim.with_cluster(|cluster, now_ms| {
+        for region in Vec::from_iter(cluster.regions().ids()) {
+            cluster.advance_safe_ts(now_ms, region);
+        }
+    });
     set_sick(sim, situation, true);
     let start = |caller: &Caller| sim.spawn(repeat_calls(sim.clone(), client.clone(), *caller));
     let callers: Vec<_> = situation.callers.iter().map(start).collect();

@@ -110,6 +110,14 @@ impl Situation {
             has_feed: !pd_lags && rng.below(3) == 0,
         }
     }
+
+    /// Sometimes replaces the sickness of a store by one that only a current replica read shows.
+    pub(super) fn widen(mut self, rng: &mut SimRng) -> Self {
+        if matches!(self.server, Node::Store(_)) && rng.below(8) == 0 {
+            self.trouble = Trouble::Sick(Sickness::AppliesNothing);
+        }
+        self
+    }
 }
 
 impl Trouble {

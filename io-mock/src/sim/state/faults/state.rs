@@ -78,7 +78,8 @@ pub(crate) struct AimedPartition {
     pub(crate) ends_at_failure: bool,
 }
 
-/// The requests that a server does not serve. None of them reaches the check of leadership.
+/// The requests that a server does not serve. A request that hangs does not reach the check of
+/// leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(any(test, feature = "workloads")), expect(dead_code))]
 pub(crate) enum Sickness {
@@ -92,8 +93,13 @@ pub(crate) enum Sickness {
     OnlyPings,
     /// Requests hang at a store, and its health check reports that as TiKV does.
     HungDisk,
-    /// A store can't reach the others, so only its stale reads and health checks get responses.
+    /// A store can't reach the others, so only health checks and the reads that it serves from its
+    /// own data get responses.
     CutOff,
+    /// A store does not apply its log, so writes hang, and so do the reads that need a read index.
+    AppliesNothing,
+    /// A store grants no read index, so the replica reads of its regions hang at all followers.
+    NoReadIndex,
 }
 
 /// An upgrade of one server after the other.

@@ -1,7 +1,8 @@
 //! The network between clients and nodes: latencies, lost messages, outages. It decides when a
 //! message arrives; the other modules transport it.
 //!
-//! Each client has one link to each node. Traffic between nodes does not exist.
+//! Each client has one link to each node. Traffic between nodes does not exist, except that a read
+//! index takes the [time between two zones](Zones::between).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -63,6 +64,30 @@ pub(crate) enum Direction {
     ToClient,
 }
 
+/// The zones of the nodes. All clients are in zone 0, and so is a node without an entry.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Zones {
+    /// The additional time of a message from one zone to another.
+    pub(crate) distance: Duration,
+    pub(crate) of_nodes: BTreeMap<Node, u64>,
+}
+
+impl Zones {
+    fn of(&self, node: Node) -> u64 {
+        self.of_nodes.get(&node).copied().unwrap_or(0)
+    }
+
+    /// The additional time of a message between two nodes.
+    pub(crate) fn between(&self, one: Node, other: Node) -> Duration {
+        self.distance * u32::from(self.of(one) != self.of(other))
+    }
+
+    /// The additional time of a message between a client and a node.
+    fn distance_of(&self, node: Node) -> Duration {
+        self.distance * u32::from(self.of(node) != 0)
+    }
+}
+
 /// All links.
 pub(crate) struct Network {
     rng: SimRng,
@@ -74,6 +99,13 @@ pub(crate) struct Network {
     slow: BTreeMap<Node, (Instant, Duration)>,
     /// The additional time of all replies of a node.
     late: BTreeMap<Node, Duration>,
+    /// The times until which the processes of nodes stand still. Their hosts keep the requests.
+    paused: BTreeMap<Node, Instant>,
+    pub(crate) zones: Zones,
+    /// The result of all attempts to connect while open connections keep working, as when DNS is
+    /// down. It affects only real connections: the simulator has no others than its links.
+    #[cfg_attr(not(all(feature = "serve", feature = "workloads")), allow(dead_code))]
+    pub(crate) failing_connects: Option<Outage>,
     /// Counts the changes of the [states of links](LinkState).
     revision: u64,
     /// Set if clients have real connections, which follow the states of the links.
@@ -112,6 +144,8 @@ pub(crate) struct LinkState {
     pub(crate) outage: Option<Outage>,
     /// Until when the node is slow, and the longest additional delay.
     pub(crate) slow: Option<(Instant, Duration)>,
+    pub(crate) paused_until: Instant,
+    pub(crate) distance: Duration,
 }
 
 /// The additional time of a delayed message; sometimes longer than every deadline.
@@ -137,6 +171,9 @@ impl Network {
             down: BTreeMap::new(),
             slow: BTreeMap::new(),
             late: BTreeMap::new(),
+            paused: BTreeMap::new(),
+            zones: Zones::default(),
+            failing_connects: None,
             revision: 0,
             real_drivers: None,
             real_cluster: None,
@@ -166,6 +203,17 @@ impl Network {
         self.late.insert(node, more);
     }
 
+    /// Makes the process of a node stand still until a given time.
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) fn pause(&mut self, node: Node, until: Instant) {
+        self.revision += 1;
+        self.paused.insert(node, until);
+    }
+
+    fn paused_until(&self, node: Node) -> Instant {
+        self.paused.get(&node).copied().unwrap_or_default()
+    }
+
     /// Delays the next request on a link by `more`.
     pub(crate) fn delay_next_request(&mut self, client: ClientId, node: Node, more: Duration) {
         self.links.entry((client, node)).or_default().next_delay = Some(more);
@@ -173,17 +221,19 @@ impl Network {
 
     /// The additional delay of a node's reply.
     fn lateness(&self, node: Node) -> Duration {
-        self.late.get(&node).copied().unwrap_or_default()
+        self.late.get(&node).copied().unwrap_or_default() + self.zones.distance_of(node)
     }
 
-    /// The additional time that a slow node takes now.
+    /// The additional time until a node reads a request that is sent now.
     fn slowness(&self, now: Instant, node: Node, fault_events: &mut FaultEvents) -> Duration {
-        match self.slow.get(&node) {
+        let drawn = match self.slow.get(&node) {
             Some(&(until, more)) if now < until => fault_events
                 .rng(Fault::SlowStore)
                 .duration(Duration::ZERO..=more),
             _ => Duration::ZERO,
-        }
+        };
+        let pause = self.paused_until(node).since(now);
+        pause.max(drawn + self.zones.distance_of(node))
     }
 
     /// Whether a partition separates a client from a node.
@@ -213,7 +263,8 @@ impl Network {
                 Some(Outage::Blackhole) => Instant::FAR_FUTURE,
                 None => {
                     let from = now.max(link.cut_until);
-                    let connected = from + latency.draw(&mut self.rng) * 2;
+                    let one_way = latency.draw(&mut self.rng) + self.zones.distance_of(node);
+                    let connected = from + one_way * 2;
                     link.connected = Some(connected);
                     connected
                 }
@@ -287,7 +338,7 @@ impl Network {
         node: Node,
     ) -> Result<Instant, Instant> {
         let link = self.links.entry((client, node)).or_default();
-        let round_trip = self.latency.draw(&mut self.rng) * 2;
+        let round_trip = (self.latency.draw(&mut self.rng) + self.zones.distance_of(node)) * 2;
         match self.down.get(&node) {
             Some(Outage::ConnectionRefused) => Err(now + round_trip),
             Some(Outage::Blackhole) => Err(now + CONNECT_TIMEOUT),
@@ -437,6 +488,8 @@ impl Network {
             deaf_until: link.deaf_until,
             outage: self.down.get(&node).copied(),
             slow: self.slow.get(&node).copied(),
+            paused_until: self.paused_until(node),
+            distance: self.zones.distance_of(node),
         }
     }
 
