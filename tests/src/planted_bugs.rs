@@ -46,7 +46,8 @@ pub const SEEDS: Range<u64> = 0..5_000;
 pub const NOT_COMPILED_IN: &str =
     "this build has no planted bugs: build `tikv-tests` with `--features mutations`";
 
-const OF_DRIVER: [client::Bug; 2] = [
+const OF_DRIVER: [client::Bug; 3] = [
+    client::Bug::IgnoreOpenConnections,
     client::Bug::StreamPanicNotReported,
     client::Bug::SilentStreamKept,
 ];

@@ -349,6 +349,12 @@ planted_bugs! {
     ResendRawWrites = "resend-raw-writes",
     /// Waits for permits and latches in the caller's future, which may not be polled.
     WaitInCaller = "wait-in-caller",
+    /// Tests a store with a replica read of an old version, whatever read it has missed.
+    TestAnotherRead = "test-another-read",
+    /// Lets the checks of each store send PD requests, without a limit for the client.
+    ChecksFloodPd = "checks-flood-pd",
+    /// Uses no open connection to a server in place of one that can't be opened.
+    IgnoreOpenConnections = "ignore-open-connections",
 }
 
 /// Whether this bug is enabled on the current thread.

@@ -64,9 +64,11 @@ use refresher::Refresher;
 pub(crate) use region_listing::RegionListing;
 pub(crate) use region_loader::{LookupKey, RangePart, RegionLoader};
 pub(crate) use resource_control::controller::ResourceGroups;
-pub(crate) use route_checks::ROUND_INTERVAL;
+pub(crate) use route_checks::{RequestedCheck, StalledRoute};
 pub(crate) use safe_timestamps::SafeTimestamps;
-pub(crate) use store_monitor::{ReadTest, StoreMonitor, connected_store_ids};
+pub(crate) use store_monitor::{
+    CHECK_INTERVAL, ReadKind, ReadTest, StoreMonitor, connected_store_ids,
+};
 
 /// The parts of a client that all its transactions, snapshots and calls share.
 pub(crate) struct Cluster {

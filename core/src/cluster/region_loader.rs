@@ -279,12 +279,6 @@ impl RegionLoader {
         });
     }
 
-    /// The cached region that has replaced this one, or else the region itself.
-    pub(crate) fn current(&self, region: &Arc<CachedRegion>) -> Arc<CachedRegion> {
-        self.cached(region.start())
-            .unwrap_or_else(|| region.clone())
-    }
-
     /// Waits for a shared load of the region.
     async fn load(
         self: &Arc<Self>,

@@ -2,7 +2,8 @@
 //!
 //! No error reports a new replica, because stores check only the version of a region for reads. And
 //! a region that is in use never expires. So the regions that lacked the preferred replica of a
-//! read are collected, and requested from PD together.
+//! read are collected, and requested from PD together. The replica may never exist, so the rounds
+//! become rarer while they find nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,14 +13,15 @@ use super::periodic::if_open;
 use super::region_loader::PAGE;
 use super::region_scan::disjoint_ranges;
 use crate::backoff::budget;
-use crate::base::{KeyRange, Mutex, Result, Why};
+use crate::base::{Instant, Mutex, Result, Why};
 use crate::call::Call;
 use crate::driver::Io;
 use crate::routing::{CachedRegion, Flag, RegionData, RegionVerId};
 use crate::task::sleep;
 
-/// The time for which the regions of a round are collected.
-const INTERVAL: Duration = Duration::from_secs(20);
+/// The time for which the regions of a round are collected, in seconds, by the number of rounds
+/// that have found nothing before it.
+const INTERVALS: [u64; 6] = [20, 25, 40, 80, 160, 320];
 /// The most regions in a round, which limits the round to 64 requests. Further regions are left out
 /// until they are read while a round has room.
 const REGIONS_MAX: usize = 64 * PAGE;
@@ -28,6 +30,31 @@ const REGIONS_MAX: usize = 64 * PAGE;
 #[derive(Default)]
 pub(super) struct ReplicaSearch {
     regions: Mutex<Vec<Arc<CachedRegion>>>,
+    fruitless: Mutex<FruitlessRounds>,
+}
+
+/// The last rounds, as far as they have found nothing.
+#[derive(Default)]
+struct FruitlessRounds {
+    count: usize,
+    ended: Instant,
+}
+
+impl FruitlessRounds {
+    /// The interval of a round that begins `now`.
+    fn begin_round(&mut self, now: Instant) -> Duration {
+        let last = INTERVALS.len() - 1;
+        // If no read has lacked a replica for so long, the cause of the last search has ended.
+        if now.since(self.ended).as_secs() > INTERVALS[last] {
+            self.count = 0;
+        }
+        Duration::from_secs(INTERVALS[self.count.min(last)])
+    }
+
+    fn end_round(&mut self, is_fruitless: bool, now: Instant) {
+        self.count = if is_fruitless { self.count + 1 } else { 0 };
+        self.ended = now;
+    }
 }
 
 impl Cluster {
@@ -48,40 +75,49 @@ impl Cluster {
         }
         drop(regions);
         let cluster = Arc::downgrade(self);
+        let interval = self.replica_search.fruitless.lock().begin_round(io.now());
         io.spawn("search_replicas", move |io| async move {
-            if sleep(&io, INTERVAL, Why::RegionRefresh).await.is_ok()
+            if sleep(&io, interval, Why::RegionRefresh).await.is_ok()
                 && let Some(cluster) = if_open(&cluster)
             {
-                // After a failure, the next reads add their regions again.
-                let _ = cluster.reload_collected(&io).await;
+                cluster.run_search_round(&io).await;
             }
         });
     }
 
-    async fn reload_collected(&self, io: &Io<'_>) -> Result<()> {
-        let regions = std::mem::take(&mut *self.replica_search.regions.lock());
-        for region in &regions {
+    async fn run_search_round(&self, io: &Io<'_>) {
+        let search = &self.replica_search;
+        // The regions stay collected until the round has ended, so that the next one begins with
+        // this one's result. After a failure, the next reads add their regions again.
+        let regions = search.regions.lock().clone();
+        let is_fruitless = matches!(self.reload_all(io, regions).await, Ok(false));
+        search.fruitless.lock().end_round(is_fruitless, io.now());
+        for region in std::mem::take(&mut *search.regions.lock()) {
             region.clear_flag(Flag::LacksReplica);
         }
-        let once = self.call_options.for_one_attempt();
-        let mut call = Call::new(io, &once, budget::UNLIMITED);
-        for ranges in disjoint_ranges(regions).chunks(PAGE) {
-            if self.background.is_closed() {
-                break;
-            }
-            self.reload_changed(&mut call, ranges).await?;
-        }
-        Ok(())
     }
 
     /// Caches only the regions that have changed, since PD's leaders may be older than the cached
-    /// ones.
-    async fn reload_changed(&self, call: &mut Call<'_>, ranges: &[KeyRange]) -> Result<()> {
-        // Some of the regions may have split.
-        let found = self.pd.scan_regions(call, ranges, 2 * PAGE).await?;
-        let found = found.into_iter().filter_map(|it| self.regions.decode(it));
-        let changed = found.filter(|it| self.has_new_peers(it)).collect();
-        self.regions.cache_page(call, changed).await.map(drop)
+    /// ones. Returns whether a region has a new peer, or one that is down and may soon be back.
+    async fn reload_all(&self, io: &Io<'_>, regions: Vec<Arc<CachedRegion>>) -> Result<bool> {
+        let once = self.call_options.for_one_attempt();
+        let mut call = Call::new(io, &once, budget::UNLIMITED);
+        let mut is_changing = false;
+        for ranges in disjoint_ranges(regions).chunks(PAGE) {
+            self.stores.wait_for_pd_turn(io).await?;
+            if self.background.is_closed() {
+                break;
+            }
+            // Some of the regions may have split.
+            let found = self.pd.scan_regions(&mut call, ranges, 2 * PAGE).await?;
+            let found = found.into_iter().filter_map(|it| self.regions.decode(it));
+            let mut found: Vec<RegionData> = found.collect();
+            is_changing |= found.iter().any(|it| !it.down.is_empty());
+            found.retain(|it| self.has_new_peers(it));
+            is_changing |= !found.is_empty();
+            self.regions.cache_page(&mut call, found).await?;
+        }
+        Ok(is_changing)
     }
 
     /// Whether PD lists a usable peer that the cache lacks. Comparing epochs is not enough: a peer
@@ -93,5 +129,34 @@ impl Cluster {
         let is_new = |peer| cached.index_of(peer).is_none() && !cached.other_peers().contains(peer);
         let peers = found.usable_peers(&self.stores.table);
         peers.iter().any(is_new)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_interval_grows_until_a_round_finds_something_or_no_read_needs_one() {
+        let mut rounds = FruitlessRounds::default();
+        let mut now = Instant::ZERO;
+        for (gap, expected, is_fruitless) in [
+            (0, 20, true),
+            (0, 25, false),
+            (0, 20, true),
+            (0, 25, true),
+            (0, 40, true),
+            (0, 80, true),
+            (0, 160, true),
+            (320, 320, true),
+            (0, 320, true),
+            (321, 20, true),
+        ] {
+            now = now + Duration::from_secs(gap);
+            let interval = rounds.begin_round(now);
+            assert_eq!(interval.as_secs(), expected);
+            now = now + interval;
+            rounds.end_round(is_fruitless, now);
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! Resolves stores with PD, and sends them requests that are not for a region. (client-go:
 //! `storeCache`)
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,8 +14,9 @@ use crate::base::{Error, Instant, Mutex, Result, TransportError, Why};
 use crate::call::{Call, CallOptions};
 use crate::driver::{Endpoint, Io, ResponseStream, Rpc};
 use crate::pd::PdClient;
+use crate::plant;
 use crate::routing::{CachedRegion, Liveness, ResolveState, StoreEntry, StoreTable};
-use crate::task::{Flights, Loads, join_all};
+use crate::task::{Flights, Loads, join_all, sleep};
 use crate::telemetry::metrics::{ClusterState, Measure, StoreReading};
 use crate::wire::context::{AttemptContext, RequestContext};
 use crate::wire::{Command, Response};
@@ -29,6 +30,9 @@ pub(crate) fn connected_store_ids(listed: &[metapb::Store]) -> impl Iterator<Ite
     listed.iter().filter(connected).map(|store| store.id)
 }
 
+/// The interval of a client's repeated checks: of a store's leaders, of its health after timeouts,
+/// and of all its checks at PD together.
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The time without a heartbeat after which PD counts a store as disconnected.
 const DISCONNECTED_NANOS: i64 = 20_000_000_000;
 
@@ -43,13 +47,25 @@ pub(crate) struct StoreMonitor {
     pub(super) renewals: Arc<Flights<(), ()>>,
     /// The requests for single stores in flight, by the id of the store.
     loads: Arc<Loads<u64, Result<()>>>,
-    /// The probes in flight, by their store.
-    pub(super) probes: Arc<Flights<(u64, ProbeKind), Liveness>>,
+    /// The stores whose addresses the next check requests, and the check in flight.
+    pub(super) doubted_addresses: Mutex<BTreeSet<u64>>,
+    pub(super) address_checks: Arc<Flights<(), ()>>,
+    /// The earliest time of the next request to PD that checks something.
+    next_pd_turn: Mutex<Instant>,
+    pub(super) probes: Arc<Flights<ProbeKey, Liveness>>,
     /// The last test of each store's reads.
     pub(super) read_tests: Mutex<BTreeMap<u64, StartedReadTest>>,
 }
 
-/// A store has at most one probe of each kind in flight.
+/// Identifies a probe in flight. One that hangs at a store's old address must not delay the probe
+/// of its new one.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ProbeKey {
+    pub(super) store: u64,
+    pub(super) address: Arc<str>,
+    pub(super) kind: ProbeKind,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ProbeKind {
     HealthCheck,
@@ -64,8 +80,18 @@ pub(crate) struct ReadTest {
     pub(crate) region: Arc<CachedRegion>,
     /// The index of the store's peer.
     pub(crate) index: usize,
+    pub(crate) kind: ReadKind,
     /// The time within which a response passes the test.
     pub(crate) limit: Duration,
+}
+
+/// The properties of a read that decide what a replica has to wait for. A stale read needs no other
+/// store. A replica read needs a read index, except on `master` if its version is old enough.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReadKind {
+    pub(crate) version: u64,
+    pub(crate) replica_read: bool,
+    pub(crate) stale_read: bool,
 }
 
 impl ReadTest {
@@ -88,9 +114,30 @@ impl StoreMonitor {
             pd,
             call_options,
             renewals: Arc::default(),
+            doubted_addresses: Mutex::default(),
+            address_checks: Arc::default(),
+            next_pd_turn: Mutex::default(),
             probes: Arc::default(),
             read_tests: Mutex::default(),
         }
+    }
+
+    /// Waits until a check may send PD a request. PD has to serve the checks of all clients, so
+    /// their rate must not grow with the number of stores. Each kind of check has one task, which
+    /// bounds the wait.
+    pub(super) async fn wait_for_pd_turn(&self, io: &Io<'_>) -> Result<()> {
+        plant!(ChecksFloodPd => Ok(()));
+        let now = io.now();
+        let turn = {
+            let mut next = self.next_pd_turn.lock();
+            let turn = now.max(*next);
+            *next = turn + CHECK_INTERVAL;
+            turn
+        };
+        if turn > now {
+            sleep(io, turn.since(now), Why::StoreProbe).await?;
+        }
+        Ok(())
     }
 
     /// Resolves stores concurrently. Failures are ignored.

@@ -13,7 +13,8 @@ use tikv_proto::kvrpcpb::GetHealthFeedbackRequest;
 use tikv_proto::metapb;
 
 use super::store_monitor::{
-    ProbeKind, ReadTest, StartedReadTest, StoreMonitor, connected_store_ids,
+    CHECK_INTERVAL, ProbeKey, ProbeKind, ReadTest, StartedReadTest, StoreMonitor,
+    connected_store_ids,
 };
 use crate::backoff::{Service, budget};
 use crate::base::{Instant, Result, TransportError, Why, boxed, earliest};
@@ -24,8 +25,8 @@ use crate::health::{
     NeededProbe, Signal,
 };
 use crate::pd::BRIEF_PD_TIMEOUT;
-use crate::routing::{Liveness, ResolveState, StoreEntry};
-use crate::task::{Flight, join_all, sleep, until};
+use crate::routing::{Liveness, StoreEntry};
+use crate::task::{join_all, sleep, until};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::RoutingMeasure;
 use crate::wire::{Command, HealthCheckRequest, Response, ServingStatus};
@@ -46,9 +47,6 @@ const READ_TEST_INTERVAL: Duration = Duration::from_secs(1);
 const SHORT_LIMIT_KEPT: Duration = Duration::from_secs(300);
 /// The timeout of a request for health feedback.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
-/// The number of probes after which a store is resolved again: in a container, it may have
-/// restarted with another address. (client-go: 30)
-const PROBES_PER_RECHECK: u32 = 5;
 
 /// The delay before the next probe of a store that no call needs. Its recovery is noticed after
 /// about a fifth of the outage.
@@ -57,36 +55,31 @@ fn next_delay(last: Duration, outage: Duration) -> Duration {
 }
 
 impl StoreMonitor {
-    /// Probes an unreachable store that a request needs, unless that has just been done. If the
-    /// last probe is old, a call without retries waits for the new result. Otherwise the call would
-    /// fail although the store has recovered long ago.
+    /// Probes an unreachable store that a request may use, unless that has just been done. If the
+    /// request needs the store as its leader, PD is asked for the address too.
+    ///
+    /// If the last probe is old, a call without retries waits for the new result. Otherwise the call
+    /// would fail although the store has recovered long ago.
     pub(crate) async fn probe_for_request(
         self: &Arc<Self>,
         call: &Call<'_>,
         store: &Arc<StoreEntry>,
+        is_leader: bool,
     ) {
-        let Some(due) = store.claim_probe(call.now(), PROBE_DELAY_NEEDED) else {
+        let io = call.io();
+        let Some(age) = store.claim_probe(call.now(), PROBE_DELAY_NEEDED) else {
             return;
         };
-        if due.after <= 2 * PROBE_DELAY_NEEDED {
-            self.recheck(call.io(), store, due.number);
-            drop(self.probe(call.io(), store));
-            return;
-        }
-
-        let stores = self.clone();
-        let store = store.clone();
-        let done = Arc::<Flight<()>>::default();
-        done.spawn(call.io(), "find_store", async move |io| {
-            // The store may have restarted at another address.
-            let deadline = Some(io.now() + BRIEF_PD_TIMEOUT);
-            let resolved = stores.resolve(&io, vec![store.id()]);
-            let _ = until(&io, deadline, Why::Response, resolved).await;
-            stores.probe(&io, &store).await;
-        });
-        if !call.may_back_off() {
-            // If the deadline passes during this wait, the caller's request reports that.
-            let _ = call.wait(Why::StoreProbe, done.wait()).await;
+        let is_old = age > 2 * PROBE_DELAY_NEEDED;
+        let address_check = (is_leader || is_old).then(|| self.check_address(io, store));
+        drop(self.probe(io, store));
+        if let Some(address_check) = address_check.filter(|_| is_old && !call.may_back_off()) {
+            let end = earliest(call.deadline(), Some(call.now() + BRIEF_PD_TIMEOUT));
+            let _ = until(io, end, Why::Response, address_check).await;
+            if store.liveness() != Liveness::Reachable {
+                // If the deadline passes during this wait, the caller's request reports that.
+                let _ = call.wait(Why::StoreProbe, self.probe(io, store)).await;
+            }
         }
     }
 
@@ -97,15 +90,50 @@ impl StoreMonitor {
         call: &Call<'_>,
         store: &Arc<StoreEntry>,
     ) {
+        let io = call.io();
         let now = call.now();
-        if store.liveness() != Liveness::Unreachable {
-            return;
-        }
-        let due = store.claim_probe(now, PROBE_DELAY_MIN);
-        if due.is_some() {
+        if store.liveness() == Liveness::Unreachable
+            && store.claim_probe(now, PROBE_DELAY_MIN).is_some()
+        {
+            drop(self.check_address(io, store));
             let end = earliest(call.deadline(), Some(now + PROBE_DELAY_MIN));
-            let probe = self.probe(call.io(), store);
-            let _ = until(call.io(), end, Why::StoreProbe, probe).await;
+            let _ = until(io, end, Why::StoreProbe, self.probe(io, store)).await;
+        }
+    }
+
+    /// Asks PD whether a store has restarted at another address, and probes it there. All stores in
+    /// doubt share one request. The check continues if the future is dropped.
+    pub(crate) fn check_address(
+        self: &Arc<Self>,
+        io: &Io<'_>,
+        store: &StoreEntry,
+    ) -> BoxFuture<'static, ()> {
+        self.doubted_addresses.lock().insert(store.id());
+        let stores = self.clone();
+        let checks = &self.address_checks;
+        let check = checks.join(io, "load_store", (), async move |io| {
+            if stores.wait_for_pd_turn(&io).await.is_ok() {
+                stores.reload_addresses(&io).await;
+            }
+        });
+        boxed(async { check.await.unwrap_or_default() })
+    }
+
+    async fn reload_addresses(self: &Arc<Self>, io: &Io<'_>) {
+        let ids = Vec::from_iter(std::mem::take(&mut *self.doubted_addresses.lock()));
+        let doubted = Vec::from_iter(ids.iter().map(|id| self.table.get_or_add(*id)));
+        let addresses = Vec::from_iter(doubted.iter().map(|store| store.address()));
+        if ids.len() <= 1 {
+            self.resolve(io, ids).await;
+        } else {
+            let mut call = Call::new(io, &self.call_options, budget::LOCATE_MS);
+            // After a failure, the next probes ask again.
+            let _ = self.list(&mut call).await;
+        }
+        for (store, old_address) in doubted.iter().zip(addresses) {
+            if store.address() != old_address && store.watched_since().is_some() {
+                drop(self.probe(io, store));
+            }
         }
     }
 
@@ -134,16 +162,6 @@ impl StoreMonitor {
             io.spawn("ask_for_health", move |io| async move {
                 stores.send_needed_probe(&io, &store).await;
             });
-        }
-    }
-
-    /// Resolves a store again if it may have moved. Probes do not wait for the result: PD may be
-    /// down, too.
-    fn recheck(self: &Arc<Self>, io: &Io<'_>, store: &StoreEntry, probes: u32) {
-        if probes.is_multiple_of(PROBES_PER_RECHECK)
-            || store.resolve_state() == ResolveState::NeedCheck
-        {
-            self.resolve_later(io, vec![store.id()]);
         }
     }
 
@@ -183,8 +201,8 @@ impl StoreMonitor {
                 if began.since(failed_at) >= SHORT_LIMIT_KEPT {
                     test.limit = ReadTest::LIMIT_MAX;
                 }
-                if self.passes_test(io, &test).await {
-                    self.observe(io, store, Signal::TestPassed);
+                if let Some(passed @ Signal::TestPassed) = self.run_test(io, &test).await {
+                    self.observe(io, store, passed);
                 }
             }
             // The response has a slow score, and its latency shows whether the store is still slow.
@@ -235,6 +253,14 @@ impl StoreMonitor {
         probed.unwrap_or_else(|_| store.liveness())
     }
 
+    /// Whether a timeout at a store needs a health check. Many requests can time out in a second at
+    /// a store that passes each check at once.
+    pub(crate) fn is_check_due(&self, store: &StoreEntry, now: Instant) -> bool {
+        let passed_at = store.health().passed_check_at();
+        passed_at.is_none_or(|at| now >= at + CHECK_INTERVAL)
+            || store.liveness() != Liveness::Reachable
+    }
+
     /// Starts a health check that distinguishes a slow store from a dead one. The short checks go
     /// on beside it, since they notice sooner that a store is back.
     fn start_long_check(self: &Arc<Self>, io: &Io<'_>, store: &Arc<StoreEntry>) {
@@ -273,8 +299,8 @@ impl StoreMonitor {
                 began: io.now(),
             };
             stores.read_tests.lock().insert(store.id(), started);
-            if stores.fails_test(&io, &test).await {
-                stores.observe(&io, &store, Signal::TestFailed);
+            if let Some(result) = stores.run_test(&io, &test).await {
+                stores.observe(&io, &store, result);
             }
         };
         self.start_probe(io, &store, ProbeKind::TestRead, probe)
@@ -291,7 +317,11 @@ impl StoreMonitor {
     ) -> BoxFuture<'static, Liveness> {
         let stores = self.clone();
         let store = store.clone();
-        let key = (store.id(), kind);
+        let key = ProbeKey {
+            store: store.id(),
+            address: store.meta().address.clone(),
+            kind,
+        };
         let probed = self
             .probes
             .join(io, "probe_store", key, move |io| async move {
@@ -428,10 +458,10 @@ fn watch(stores: Weak<StoreMonitor>, io: &Io<'_>, store: Arc<StoreEntry>) {
             if store.watched_since() != Some(since) {
                 return;
             }
-            if let Some(due) = store.claim_probe(io.now(), delay) {
+            if store.claim_probe(io.now(), delay).is_some() {
                 // In a long outage, the periodic store list finds a new address soon enough.
-                if delay <= PROBE_DELAY_NEEDED {
-                    stores.recheck(&io, &store, due.number);
+                if delay <= PROBE_DELAY_NEEDED && store.liveness() != Liveness::Reachable {
+                    drop(stores.check_address(&io, &store));
                 }
                 stores.send_needed_probe(&io, &store).await;
             }

@@ -3,6 +3,9 @@
 //! The client does not send a waiting request of the application to another replica for this
 //! purpose. That request may be expensive, and the other replica may hang too. If the request is a
 //! write, its outcome would then be undetermined.
+//!
+//! A test has the version and the flags of the read that was missed, since a read of another kind
+//! may hang where that one would not, and the reverse. It reads a key that has no value.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -12,11 +15,13 @@ use futures_util::StreamExt;
 use futures_util::future::{Either, select};
 use tikv_proto::kvrpcpb::{GetRequest, RawGetRequest};
 
-use super::store_monitor::{ReadTest, StoreMonitor};
+use super::store_monitor::{ReadKind, ReadTest, StoreMonitor};
 use crate::backoff::budget;
 use crate::base::{KeyMode, Why};
 use crate::call::Call;
 use crate::driver::{Io, Rpc};
+use crate::health::Signal;
+use crate::plant;
 use crate::routing::{CachedRegion, Liveness, RegionError};
 use crate::task::{Unordered, sleep, until};
 use crate::wire::context::{AttemptContext, RequestContext};
@@ -32,6 +37,13 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// The number of replicas that are queried at first, so that one of them may hang.
 const REPLICAS_QUERIED: usize = 2;
 
+/// A read that only the leader serves. No lock is as old as its version.
+const LEADER_QUERY: ReadKind = ReadKind {
+    version: 1,
+    replica_read: false,
+    stale_read: false,
+};
+
 /// The leader of a region according to its replicas, from the least to the most certain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum FoundLeader {
@@ -43,14 +55,6 @@ pub(super) enum FoundLeader {
     Named(usize),
     /// The peer with this index has served a read as the leader.
     Confirmed(usize),
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum TestReadKind {
-    /// Only the leader serves the read.
-    Leader,
-    /// Any replica serves the read.
-    Replica,
 }
 
 impl StoreMonitor {
@@ -98,10 +102,7 @@ impl StoreMonitor {
         region: &CachedRegion,
         index: usize,
     ) -> FoundLeader {
-        match self
-            .test_read(io, region, index, TestReadKind::Leader)
-            .await
-        {
+        match self.test_read(io, region, index, LEADER_QUERY).await {
             // A store checks that it leads before it checks the epoch.
             Some(Ok(()) | Err(RegionError::EpochNotMatch { .. })) => FoundLeader::Confirmed(index),
             Some(Err(RegionError::NotLeader { leader: Some(peer) })) => region
@@ -112,32 +113,68 @@ impl StoreMonitor {
         }
     }
 
-    /// Whether a store exceeds the limit of a test, and also twice the time in which the other
-    /// replicas respond. Without a leader, no replica can serve the read, so no store fails.
-    pub(super) async fn fails_test(&self, io: &Io<'_>, test: &ReadTest) -> bool {
-        let own_read = self.test_read(io, &test.region, test.index, TestReadKind::Replica);
+    /// Tests a store. It fails if it exceeds the limit of the test, and also twice the time in which
+    /// the other replicas name their leader. `None` if the test shows nothing: without a leader, no
+    /// replica can serve most reads.
+    pub(super) async fn run_test(&self, io: &Io<'_>, test: &ReadTest) -> Option<Signal> {
+        let kind = plant!(TestAnotherRead => ReadKind { replica_read: true, ..LEADER_QUERY }, else test.kind);
+        let own_read = self.test_read(io, &test.region, test.index, kind);
         let others_are_faster = async {
             sleep(io, test.limit, Why::StoreProbe).await.ok()?;
             let queried_at = io.now();
-            if self.find_leader(io, &test.region, test.index).await <= FoundLeader::Unknown {
+            let found = self.find_leader(io, &test.region, test.index).await;
+            if found <= FoundLeader::Unknown {
                 return None;
             }
             // The store has had the limit and the time of the query. If the query took longer than
             // the limit, the store gets the difference too, which makes twice that time in total.
-            let extra_time = io.now().since(queried_at).saturating_sub(test.limit);
-            sleep(io, extra_time, Why::StoreProbe).await.ok()
+            let query_time = io.now().since(queried_at);
+            let extra_time = query_time.saturating_sub(test.limit);
+            sleep(io, extra_time, Why::StoreProbe).await.ok()?;
+            Some((found, query_time))
         };
-        matches!(
-            select(pin!(own_read), pin!(others_are_faster)).await,
-            Either::Right((Some(()), _))
-        )
+        let (found, query_time) = match select(pin!(own_read), pin!(others_are_faster)).await {
+            Either::Left((response, _)) => return response.map(|_| Signal::TestPassed),
+            Either::Right((faster, _)) => faster?,
+        };
+        if let FoundLeader::Confirmed(leader) = found
+            && kind.replica_read
+            && self.is_read_index_late(io, test, leader, query_time).await
+        {
+            return Some(Signal::TestPassed);
+        }
+        Some(Signal::TestFailed)
     }
 
-    /// Whether a store responds within the limit of a test.
-    pub(super) async fn passes_test(&self, io: &Io<'_>, test: &ReadTest) -> bool {
-        let read = self.test_read(io, &test.region, test.index, TestReadKind::Replica);
-        let response = until(io, Some(io.now() + test.limit), Why::StoreProbe, read).await;
-        matches!(response, Ok(Some(_)))
+    /// Whether the replica read of a test is also late at another follower that is responsive
+    /// otherwise. The leader is the cause then. `to_leader` is the time of a query to the leader.
+    async fn is_read_index_late(
+        &self,
+        io: &Io<'_>,
+        test: &ReadTest,
+        leader: usize,
+        to_leader: Duration,
+    ) -> bool {
+        let region = &test.region;
+        let is_other_follower = |index: &usize| {
+            ![leader, test.index].contains(index)
+                && region.peers()[*index].store.liveness() == Liveness::Reachable
+        };
+        let Some(follower) = (0..region.peers().len()).find(is_other_follower) else {
+            return false;
+        };
+        let responds_within = async |time, kind| {
+            let read = self.test_read(io, region, follower, kind);
+            let response = until(io, Some(io.now() + time), Why::StoreProbe, read).await;
+            matches!(response, Ok(Some(_)))
+        };
+        let began = io.now();
+        if !responds_within(ReadTest::LIMIT_MAX, LEADER_QUERY).await {
+            return false;
+        }
+        // The follower is no farther from the leader than by way of this client.
+        let round_trips = io.now().since(began) * 2 + to_leader;
+        !responds_within(test.limit + round_trips, test.kind).await
     }
 
     /// Reads from the peer with this index. `None` without a response.
@@ -146,18 +183,19 @@ impl StoreMonitor {
         io: &Io<'_>,
         region: &CachedRegion,
         index: usize,
-        kind: TestReadKind,
+        kind: ReadKind,
     ) -> Option<Result<(), RegionError>> {
         let peer = &region.peers()[index];
         let endpoint = peer.store.endpoint()?;
-        let command = self.test_read_command(region);
+        let command = self.test_read_command(region, kind.version);
         let context = RequestContext {
             attempt: AttemptContext {
                 region_id: region.id(),
                 region_epoch: Some(region.ver_id().epoch()),
                 peer: Some(peer.peer),
                 cluster_id: self.pd.cluster_id(),
-                replica_read: kind == TestReadKind::Replica,
+                replica_read: kind.replica_read,
+                stale_read: kind.stale_read,
                 request_source: SOURCE.to_owned(),
                 ..Default::default()
             },
@@ -171,22 +209,24 @@ impl StoreMonitor {
     }
 
     /// A read of a key of the region that the stores accept from this client.
-    fn test_read_command(&self, region: &CachedRegion) -> Command {
+    fn test_read_command(&self, region: &CachedRegion, version: u64) -> Command {
         let codec = self.pd.codec();
         // Without a keyspace, a store with API v2 refuses all keys but TiDB's, which begin with one
         // of these letters. The store checks the key before it checks whether it leads the region.
-        let mut prefixes = [b"m", b"t"].into_iter().map(|it| Bytes::from_static(it));
-        let prefix = prefixes.find(|prefix| region.contains(prefix));
-        let key = prefix.unwrap_or_else(|| region.start().as_bytes().clone());
+        let start = region.start().as_bytes();
+        let prefixes = [&b"m"[..], b"t", start].into_iter();
+        // TiKV splits a region at a key that exists, so the start itself often has a value.
+        let mut keys = prefixes.map(|it| Bytes::from([it, b"\0", SOURCE.as_bytes()].concat()));
+        let key = keys.find(|key| region.contains(key));
+        let key = key.unwrap_or_else(|| start.clone());
         let mut command = match codec.mode() {
             KeyMode::Raw => Command::from(RawGetRequest {
                 key,
                 ..Default::default()
             }),
-            // No lock and no value is this old.
             KeyMode::Txn => Command::from(GetRequest {
                 key,
-                version: 1,
+                version,
                 ..Default::default()
             }),
         };

@@ -17,6 +17,7 @@ use super::safe_point_check::SafePointCheck;
 use crate::base::{Instant, Mutex, Result, Timestamp};
 use crate::call::Call;
 use crate::dispatch::{CommitGuard, CommitParts, OpenEnd};
+use crate::driver::perform::SharedRequest;
 use crate::plant;
 
 /// The parts that must be executed to commit a transaction: the commit of its primary or, with
@@ -42,11 +43,25 @@ struct PointState {
     parts: SmallVec<[PartState; 16]>,
     /// The attempts that are in flight beside later ones. Their parts count as lost meanwhile.
     open: Vec<Arc<CommitParts>>,
+    /// The last attempt at some parts, if that has stalled. It may have ended since.
+    stalled: Vec<StalledAttempt>,
     forbidden: bool,
     /// Whether no more requests are sent, although earlier ones may commit.
     is_stopping: bool,
     /// The commit timestamp of the last attempt.
     commit_ts: Timestamp,
+}
+
+struct StalledAttempt {
+    parts: CommitParts,
+    request: SharedRequest,
+    is_withdrawn: bool,
+}
+
+impl fmt::Debug for StalledAttempt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.parts.fmt(f)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,6 +100,7 @@ impl CommitPoint {
         let state = Mutex::new(PointState {
             parts: smallvec![PartState::Missing],
             open: Vec::new(),
+            stalled: Vec::new(),
             forbidden: false,
             is_stopping: false,
             commit_ts: Timestamp::ZERO,
@@ -136,14 +152,21 @@ impl CommitPoint {
         state.change(parts, |_| PartState::Missing);
     }
 
-    /// Forbids the commit.
+    /// Whether an attempt waits for its connection.
+    pub(super) fn is_connecting(&self) -> bool {
+        let state = self.state.lock();
+        (state.stalled.iter()).any(|attempt| attempt.request.request.is_connecting())
+    }
+
+    /// Forbids the commit. If necessary, this withdraws an attempt that was not sent yet.
     ///
     /// # Errors
     ///
     /// The transaction may already be committed, at this timestamp if it is not zero.
     pub(super) fn forbid(&self) -> Result<(), Timestamp> {
         let mut state = self.state.lock();
-        state.forbidden |= state.is_incomplete();
+        // The lock is held meanwhile, so that no later attempt can replace the withdrawn one.
+        state.forbidden = state.forbidden || state.is_incomplete() || state.withdraw_one();
         if state.forbidden {
             Ok(())
         } else {
@@ -178,11 +201,28 @@ impl CommitGuard for CommitPoint {
             return false;
         }
         state.commit_ts = parts.commit_ts;
+        if !state.stalled.is_empty() {
+            let is_replaced = |index: &usize| parts.indexes.contains(index);
+            (state.stalled).retain(|it| !it.parts.indexes.iter().any(is_replaced));
+        }
         state.change(parts, |part| match part {
             PartState::Missing => PartState::Sent,
             other => other,
         });
         true
+    }
+
+    fn on_stalled(&self, parts: &CommitParts, request: SharedRequest) {
+        self.state.lock().stalled.push(StalledAttempt {
+            parts: parts.clone(),
+            request,
+            is_withdrawn: false,
+        });
+    }
+
+    fn has_withdrawn(&self, parts: &CommitParts) -> bool {
+        let state = self.state.lock();
+        (state.stalled.iter()).any(|it| it.is_withdrawn && it.parts.indexes == parts.indexes)
     }
 
     fn on_failure(&self, parts: &CommitParts, may_be_applied: bool) {
@@ -225,6 +265,23 @@ impl PointState {
     fn is_incomplete(&self) -> bool {
         plant!(UnansweredIsFailed => true);
         (0..self.parts.len()).any(|part| self.part_state(part) == PartState::Missing)
+    }
+
+    /// Withdraws an attempt at parts that no other attempt may have executed. Returns whether it has
+    /// found one, so that the commit is incomplete.
+    fn withdraw_one(&mut self) -> bool {
+        let is_only_attempt = |attempt: &StalledAttempt| {
+            (attempt.parts.indexes.iter()).all(|part| self.part_state(*part) == PartState::Sent)
+        };
+        let mut attempts = self.stalled.iter();
+        let Some(index) = attempts.position(|it| is_only_attempt(it) && it.request.withdraw())
+        else {
+            return false;
+        };
+        self.stalled[index].is_withdrawn = true;
+        let parts = self.stalled[index].parts.clone();
+        self.change(&parts, |_| PartState::Missing);
+        true
     }
 
     /// Replaces the state of each of these parts with its `next_state`.

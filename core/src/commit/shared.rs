@@ -22,8 +22,8 @@ pub(super) trait AwaitedCommit: Send + Sync {
 pub(super) enum ForbidOutcome {
     /// The transaction is not committed, and will not be.
     Forbidden,
-    /// The commit has had no failure. It continues for the other calls, even if it could still be
-    /// forbidden.
+    /// The commit has had no failure, and waits for no connection. It continues for the other
+    /// calls, even if it could still be forbidden.
     Healthy,
     /// The transaction may be committed already, at this timestamp if it is not zero.
     MayBeCommitted(Timestamp),

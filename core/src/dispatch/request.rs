@@ -8,6 +8,7 @@ use smallvec::SmallVec;
 
 use crate::base::{BackoffKind, Error, Instant, Result, Timestamp};
 use crate::call::Call;
+use crate::driver::perform::SharedRequest;
 use crate::plant;
 use crate::wire::{Response, TikvRequest};
 
@@ -66,6 +67,13 @@ pub(crate) trait CommitGuard: Debug + Send + Sync {
 
     /// Records an attempt. Returns `false` if it must not be sent.
     fn try_start(&self, parts: &CommitParts) -> bool;
+
+    /// Records that the last attempt waits for its connection, or is overdue. The guard may
+    /// withdraw it.
+    fn on_stalled(&self, parts: &CommitParts, request: SharedRequest);
+
+    /// Whether the guard has withdrawn the last attempt.
+    fn has_withdrawn(&self, parts: &CommitParts) -> bool;
 
     /// Records that the last attempt failed or was rejected.
     fn on_failure(&self, parts: &CommitParts, may_be_applied: bool);

@@ -2,20 +2,21 @@
 
 use std::num::NonZeroU64;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
 use super::action::{Action, Reply};
-use super::contract::Ticket;
+use super::contract::{Driver, Ticket};
 use super::io::Io;
 use super::responder::ReplySlot;
 use crate::backoff::Backoffer;
 use crate::base::{Counted, Instant, TransportError};
 use crate::plant;
+use crate::wire::Command;
 
 impl<'d> Io<'d> {
     /// Starts an action and waits for its reply.
@@ -38,6 +39,7 @@ impl<'d> Io<'d> {
                 ticket: request.ticket,
                 region: None,
                 store: None,
+                command: None,
                 search: None,
             },
             sent: None,
@@ -74,7 +76,12 @@ pub(crate) trait Reroute: Sync {
 
     /// Runs while the request waits for its connection or is overdue. When a better route is known,
     /// it returns the address at which the request waits. An unsent request is then withdrawn.
-    fn search<'a>(&'a self, io: &'a Io<'_>, request: Arc<ReplySlot>) -> BoxFuture<'a, Arc<str>>;
+    fn search<'a>(
+        &'a self,
+        io: &'a Io<'_>,
+        request: OpenRequest,
+        command: Option<&Command>,
+    ) -> BoxFuture<'a, Arc<str>>;
 
     /// Offers the sender a request that has a better route, and may have been sent. If this method
     /// returns `true`, the attempt ends as a timeout, and the sender must [resume](Io::resume) the
@@ -90,10 +97,41 @@ pub(crate) trait Reroute: Sync {
     }
 }
 
-/// A request that is still in flight after its attempt has ended.
+/// A handle of a request that the driver has started.
+#[derive(Clone)]
 pub(crate) struct OpenRequest {
     slot: Arc<ReplySlot>,
     ticket: Ticket,
+}
+
+impl OpenRequest {
+    /// Whether the request still waits for its connection.
+    pub(crate) fn is_connecting(&self) -> bool {
+        self.slot.is_connecting() && !self.slot.has_ended()
+    }
+
+    /// Lets another task than the sender withdraw the request.
+    pub(crate) fn share(&self, io: &Io<'_>) -> Option<SharedRequest> {
+        let driver = io.with_driver(Arc::downgrade)?;
+        let request = self.clone();
+        Some(SharedRequest { driver, request })
+    }
+}
+
+/// See [`OpenRequest::share`].
+pub(crate) struct SharedRequest {
+    driver: Weak<dyn Driver>,
+    pub(crate) request: OpenRequest,
+}
+
+impl SharedRequest {
+    /// Cancels the request if it is still queued, so that its sender gets no reply. Returns whether
+    /// the request was not sent, and never will be.
+    pub(crate) fn withdraw(&self) -> bool {
+        let OpenRequest { slot, ticket } = &self.request;
+        let driver = self.driver.upgrade();
+        driver.is_some_and(|driver| driver.withdraw(*ticket)) || slot.has_failed_unsent()
+    }
 }
 
 /// The sender of a request that has no other address.
@@ -104,7 +142,12 @@ impl Reroute for NoReroute {
         match *self {}
     }
 
-    fn search<'a>(&'a self, _: &'a Io<'_>, _: Arc<ReplySlot>) -> BoxFuture<'a, Arc<str>> {
+    fn search<'a>(
+        &'a self,
+        _: &'a Io<'_>,
+        _: OpenRequest,
+        _: Option<&Command>,
+    ) -> BoxFuture<'a, Arc<str>> {
         match *self {}
     }
 }
@@ -117,6 +160,7 @@ enum Stage<'a> {
         /// The region and the store that the report of a slow call names.
         region: Option<NonZeroU64>,
         store: Option<NonZeroU64>,
+        command: Option<&'a Command>,
         /// The search for a better route, while it runs.
         search: Option<BoxFuture<'a, Arc<str>>>,
     },
@@ -160,9 +204,9 @@ impl<'a> Perform<'a, '_> {
         let in_flight = self.reroute.and_then(Reroute::take_in_flight);
         let (slot, responder) =
             ReplySlot::new(io.label, io.began(), is_watched, overdue_at, in_flight, cx);
-        let (region, store) = match action {
-            Action::Send(rpc) | Action::Open(rpc) => (rpc.region(), rpc.to.store_id()),
-            _ => (None, None),
+        let rpc = match action {
+            Action::Send(rpc) | Action::Open(rpc) => Some(rpc),
+            _ => None,
         };
 
         // The slot already holds the waker, so a reply that arrives during `start` wakes the task.
@@ -170,8 +214,9 @@ impl<'a> Perform<'a, '_> {
         self.stage = Stage::Started {
             slot,
             ticket: ticket.unwrap_or_default(),
-            region: region.and_then(NonZeroU64::new),
-            store: store.and_then(NonZeroU64::new),
+            region: rpc.and_then(|rpc| NonZeroU64::new(rpc.region()?)),
+            store: rpc.and_then(|rpc| NonZeroU64::new(rpc.to.store_id()?)),
+            command: rpc.map(|rpc| rpc.command),
             search: None,
         };
     }
@@ -184,22 +229,24 @@ impl<'a> Perform<'a, '_> {
         let Stage::Started {
             slot,
             ticket,
+            command,
             search,
             ..
         } = &mut self.stage
         else {
             return None;
         };
-        let running = search.get_or_insert_with(|| sender.search(self.io, slot.clone()));
+        let request = OpenRequest {
+            slot: slot.clone(),
+            ticket: *ticket,
+        };
+        let running =
+            search.get_or_insert_with(|| sender.search(self.io, request.clone(), *command));
         let Poll::Ready(address) = running.as_mut().poll(cx) else {
             return None;
         };
         *search = None;
         self.reroute = None;
-        let request = OpenRequest {
-            slot: slot.clone(),
-            ticket: *ticket,
-        };
         let is_withdrawn = self.withdraw();
         if is_withdrawn {
             let message = "no connection yet, and another address is known by now".into();

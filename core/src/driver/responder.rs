@@ -133,6 +133,8 @@ pub(crate) struct ReplySlot {
     is_overdue: AtomicBool,
     /// Whether the driver has reported that the request waits for a connection.
     is_connecting: AtomicBool,
+    /// Whether the reply is the error of a request that was not sent.
+    has_failed_unsent: AtomicBool,
     state: Mutex<ResponderState>,
 }
 
@@ -165,6 +167,7 @@ impl ReplySlot {
             overdue_at,
             is_overdue: AtomicBool::new(overdue_at == Instant::ZERO),
             is_connecting: AtomicBool::new(false),
+            has_failed_unsent: AtomicBool::new(false),
             state: Mutex::new(ResponderState {
                 waker: Some(cx.waker().clone()),
                 reply: None,
@@ -194,6 +197,14 @@ impl ReplySlot {
         self.is_connecting.load(Ordering::Acquire)
     }
 
+    pub(super) fn has_ended(&self) -> bool {
+        self.state.lock().waker.is_none()
+    }
+
+    pub(super) fn has_failed_unsent(&self) -> bool {
+        self.has_failed_unsent.load(Ordering::Acquire)
+    }
+
     /// Ends the request's share of a limit before its reply.
     #[inline]
     pub(super) fn end_in_flight(&self) {
@@ -204,6 +215,10 @@ impl ReplySlot {
 
     /// Stores the reply, which is `None` for a dropped responder, and wakes the waiting task.
     fn end(&self, reply: Option<Reply>) {
+        if let Some(Reply::Response(Err(error))) = &reply {
+            let is_unsent = !error.may_have_been_sent();
+            self.has_failed_unsent.store(is_unsent, Ordering::Release);
+        }
         let waker = {
             let mut state = self.state.lock();
             state.reply = reply;

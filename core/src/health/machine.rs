@@ -57,9 +57,10 @@ pub(crate) enum AccessKind {
 pub(crate) enum Signal {
     /// A request to a leader, sent at this time, has got no useful response.
     Missed(AccessKind, Instant),
-    /// A request to a leader, sent at this time, was served, or has had too little time to be
-    /// served.
+    /// A request to a leader, sent at this time, was served.
     Served(AccessKind, Instant),
+    /// A request has had too little time to be served, because it has waited for a check.
+    Excused(AccessKind),
     /// The store counts as slow for a short time.
     Marked(AvoidReason),
     /// The store has reported its slow score, from 1 to 100.
@@ -114,15 +115,6 @@ pub(crate) enum NeededProbe {
     Feedback,
 }
 
-/// A probe of a lost or unresponsive store that the caller must start.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct DueProbe {
-    /// The time since the previous probe.
-    pub(crate) after: Duration,
-    /// The number of the probe in the store's current state, from 1.
-    pub(crate) number: u32,
-}
-
 #[derive(Debug, Default)]
 pub(super) struct HealthMachine {
     /// For each [`AccessKind`], the send time of the newest request without a useful response.
@@ -157,7 +149,6 @@ struct ProbeTimes {
     /// The start of the current state.
     since: Instant,
     probed_at: Instant,
-    probes: u32,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -195,7 +186,6 @@ impl HealthMachine {
         let times = ProbeTimes {
             since: now,
             probed_at: now,
-            probes: 0,
         };
         self.watch = matches!(after, State::Unresponsive | State::Lost).then_some(times);
         match &self.outage {
@@ -215,6 +205,7 @@ impl HealthMachine {
             Signal::Served(access, sent_at) => {
                 self.missed[access as usize].take_if(|missed| *missed <= sent_at);
             }
+            Signal::Excused(access) => self.missed[access as usize] = None,
             Signal::Marked(reason) => self.slowness.mark(reason, now),
             Signal::Score(score) => self.slowness.on_slow_score(score, now),
             Signal::Latency { mean, typical } => self.slowness.on_latency_round(mean, typical, now),
@@ -267,18 +258,18 @@ impl HealthMachine {
         self.watch.map(|watch| watch.since)
     }
 
-    pub(super) fn claim_probe(&mut self, now: Instant, gap: Duration) -> Option<DueProbe> {
+    pub(super) fn claim_probe(&mut self, now: Instant, gap: Duration) -> Option<Duration> {
         let watch = self.watch.as_mut()?;
         let after = now.since(watch.probed_at);
         if after < gap {
             return None;
         }
         watch.probed_at = now;
-        watch.probes = watch.probes.wrapping_add(1);
-        Some(DueProbe {
-            after,
-            number: watch.probes,
-        })
+        Some(after)
+    }
+
+    pub(super) fn passed_check_at(&self) -> Option<Instant> {
+        self.passed_check.map(|check| check.ended)
     }
 
     pub(super) fn check_timeout(&self, usual: Duration, now: Instant) -> Duration {

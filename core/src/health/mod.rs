@@ -9,7 +9,8 @@
 //! | `machine` | the states, with their diagram |
 //! | `slowness` | the signals that a store is slow |
 //!
-//! Tests: `cargo test --workspace --lib --test client health::`
+//! Tests: `cargo test --workspace --lib --test client health::`. The book's "A get that stalls" names
+//! those of the checks.
 
 mod machine;
 mod slowness;
@@ -26,7 +27,7 @@ pub use machine::Liveness;
 #[cfg(test)]
 use machine::State;
 pub(crate) use machine::{
-    AccessKind, AvoidanceChange, DueProbe, LONG_CHECK_FACTOR, LivenessChange, NeededProbe, Signal,
+    AccessKind, AvoidanceChange, LONG_CHECK_FACTOR, LivenessChange, NeededProbe, Signal,
 };
 pub(crate) use slowness::{AvoidDescription, AvoidReason};
 
@@ -35,15 +36,21 @@ pub(crate) use slowness::{AvoidDescription, AvoidReason};
 pub(crate) struct StoreHealth {
     machine: Mutex<HealthMachine>,
     copy: StateCopy,
-    /// The number of reads in this round that could have gone to another store.
-    reads: AtomicU64,
-    /// The total duration of those reads.
-    reads_us: AtomicU64,
+    /// The reads in this round that could have gone to another store: first those near the store's
+    /// best time, and then those far above it.
+    reads: [ReadTimes; 2],
     /// The shortest time in which the store has served such a read, in microseconds; 0 before the
     /// first.
     fastest_us: AtomicU64,
     /// Milliseconds on the driver's clock at which the store last responded to unattended work.
     unattended_ms: AtomicU64,
+}
+
+/// The number and the total duration of some reads.
+#[derive(Debug, Default)]
+struct ReadTimes {
+    count: AtomicU64,
+    total_us: AtomicU64,
 }
 
 /// The parts of the machine's state that requests read without its lock. Written under that lock.
@@ -139,9 +146,14 @@ impl StoreHealth {
     }
 
     /// Records the start of a probe, if the store is unresponsive or lost, and had no probe within
-    /// `gap`.
-    pub(crate) fn claim_probe(&self, now: Instant, gap: Duration) -> Option<DueProbe> {
+    /// `gap`. Returns the time since the previous probe.
+    pub(crate) fn claim_probe(&self, now: Instant, gap: Duration) -> Option<Duration> {
         self.machine.lock().claim_probe(now, gap)
+    }
+
+    /// The time at which the store has last passed a health check.
+    pub(crate) fn passed_check_at(&self) -> Option<Instant> {
+        self.machine.lock().passed_check_at()
     }
 
     /// The timeout of a health check. If the store was slow to pass a recent check, the timeout
@@ -173,8 +185,10 @@ impl StoreHealth {
     /// Records the duration of a read that could have gone to another store.
     pub(crate) fn on_read(&self, elapsed: Duration) {
         let us = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
-        self.reads.fetch_add(1, Ordering::Relaxed);
-        self.reads_us.fetch_add(us, Ordering::Relaxed);
+        let is_long = elapsed >= slowness::threshold_above(self.fastest_read());
+        let reads = &self.reads[usize::from(is_long)];
+        reads.count.fetch_add(1, Ordering::Relaxed);
+        reads.total_us.fetch_add(us, Ordering::Relaxed);
     }
 
     /// Records that the store has served a read that could have gone to another store. A race may
@@ -195,11 +209,16 @@ impl StoreHealth {
         Duration::from_micros(self.fastest_us.load(Ordering::Relaxed))
     }
 
-    /// The mean time of this round's reads, if there were enough of them. Begins a new round.
+    /// The mean time of the larger group of this round's reads, if there were enough reads. The mean
+    /// of all would make a store slow for a minute after one short pause. Begins a new round.
     fn take_mean_latency(&self) -> Option<Duration> {
-        let reads = self.reads.swap(0, Ordering::Relaxed);
-        let us = self.reads_us.swap(0, Ordering::Relaxed);
-        (reads >= READS_MIN).then(|| Duration::from_micros(us / reads))
+        let take = |counter: &AtomicU64| counter.swap(0, Ordering::Relaxed);
+        let [short, long] = self
+            .reads
+            .each_ref()
+            .map(|it| (take(&it.count), take(&it.total_us)));
+        let (count, total_us) = if long.0 > short.0 { long } else { short };
+        (short.0 + long.0 >= READS_MIN).then(|| Duration::from_micros(total_us / count))
     }
 }
 

@@ -29,6 +29,9 @@ pub(super) struct LeaderDiscovery {
     cluster_id: AtomicU64,
     /// The time of the last query of the members, in nanoseconds on the driver's clock.
     queried_at: AtomicU64,
+    /// The same for a query of the followers. Its list is mostly discarded, so it must not delay
+    /// the periodic refresh.
+    followers_queried_at: AtomicU64,
 }
 
 /// A response to `GetMembers`, and the URL of its server.
@@ -50,6 +53,7 @@ impl LeaderDiscovery {
             cluster_id: AtomicU64::new(members.cluster_id()),
             members: RwLock::new(members),
             queried_at: AtomicU64::new(0),
+            followers_queried_at: AtomicU64::new(0),
         }
     }
 
@@ -120,13 +124,20 @@ impl LeaderDiscovery {
     /// Claims a query of the followers about a leader whose address is silent, unless the members
     /// have just been queried.
     pub(super) fn claim_follower_query(&self, now: Instant) -> bool {
-        claim_interval(&self.queried_at, now, SILENT_MAX_AGE)
+        let queried_at = Instant::from_nanos(self.queried_at.load(Ordering::Relaxed));
+        now >= queried_at + SILENT_MAX_AGE
+            && claim_interval(&self.followers_queried_at, now, SILENT_MAX_AGE)
+    }
+
+    /// The servers that requests use now.
+    pub(super) fn next_hops(&self) -> NextHops {
+        NextHops::of(&self.members.read())
     }
 
     /// Records the start of a refresh, and returns the servers that requests use until it ends.
     pub(super) fn begin_refresh(&self, now: Instant) -> NextHops {
         self.queried_at.store(now.as_nanos(), Ordering::Relaxed);
-        NextHops::of(&self.members.read())
+        self.next_hops()
     }
 
     /// Applies the lists of a refresh: the `first` usable one, and the leader's own if it was

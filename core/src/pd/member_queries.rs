@@ -35,7 +35,7 @@ impl PdClient {
     /// it names another leader. A failure changes nothing: the leader may only be slow to connect.
     pub(super) async fn query_followers(&self, call: &Call<'_>, leader: &Arc<str>) -> Result<()> {
         let began = call.now();
-        let before = self.discovery.begin_refresh(began);
+        let before = self.discovery.next_hops();
         let mut failures = QueryFailures::default();
         let first = self
             .first_member_list(call, Some(leader), &mut failures)

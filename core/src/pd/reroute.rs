@@ -12,10 +12,10 @@ use super::PdClient;
 use crate::backoff::budget;
 use crate::base::{Instant, Why, boxed};
 use crate::call::Call;
-use crate::driver::perform::{DROPPED_LATE, OVERDUE_AFTER, Reroute};
-use crate::driver::responder::ReplySlot;
+use crate::driver::perform::{DROPPED_LATE, OVERDUE_AFTER, OpenRequest, Reroute};
 use crate::driver::{Io, TsoRequest};
 use crate::task::sleep;
+use crate::wire::Command;
 
 /// The interval at which the request checks whether another leader is known.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -79,7 +79,12 @@ impl Reroute for LeaderSearch<'_> {
         self.sent_at + OVERDUE_AFTER
     }
 
-    fn search<'a>(&'a self, io: &'a Io<'_>, _: Arc<ReplySlot>) -> BoxFuture<'a, Arc<str>> {
+    fn search<'a>(
+        &'a self,
+        io: &'a Io<'_>,
+        _: OpenRequest,
+        _: Option<&Command>,
+    ) -> BoxFuture<'a, Arc<str>> {
         let pd = self.pd;
         let leader = self.leader;
         boxed(async move {

@@ -40,7 +40,7 @@ impl Selector<'_> {
         let is_enabled = self.options.forwarding && self.options.read_type == ReplicaRead::Leader;
         let went_to_leader = self
             .target
-            .is_some_and(|target| target.index == leader && target.proxy.is_none());
+            .is_some_and(|target| target.index == leader && target.proxy().is_none());
         is_enabled && went_to_leader && self.replicas.len() > 1
     }
 }

@@ -82,8 +82,8 @@ impl Replica {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Choice {
     pub(super) index: usize,
-    /// The index of the peer whose store forwards the request.
-    pub(super) proxy: Option<usize>,
+    /// See [`proxy`](Self::proxy). It is narrow, since it is in the future of every request.
+    proxy: Option<u16>,
     replica_read: bool,
     stale_read: bool,
 }
@@ -99,9 +99,14 @@ impl Choice {
         }
     }
 
+    /// The index of the peer whose store forwards the request.
+    pub(super) fn proxy(self) -> Option<usize> {
+        self.proxy.map(usize::from)
+    }
+
     /// The index of the peer whose store receives the request.
     pub(super) fn contacted(self) -> usize {
-        self.proxy.unwrap_or(self.index)
+        self.proxy().unwrap_or(self.index)
     }
 }
 
@@ -209,7 +214,7 @@ impl<'a> Selector<'a> {
             self.failure = SelectorFailure::StaleStore;
             return None;
         };
-        let via = match choice.proxy {
+        let via = match choice.proxy() {
             Some(proxy) => Some(self.use_proxy(proxy)?),
             None => None,
         };
@@ -271,7 +276,7 @@ impl<'a> Selector<'a> {
     pub(crate) fn record_failed_time(&mut self, time: Duration) {
         if let Some(target) = self.target {
             let ms = u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
-            for index in [Some(target.index), target.proxy].into_iter().flatten() {
+            for index in [Some(target.index), target.proxy()].into_iter().flatten() {
                 let spent = &mut self.replicas[index].time_ms;
                 *spent = spent.saturating_add(ms);
             }
@@ -293,7 +298,7 @@ impl<'a> Selector<'a> {
     pub(crate) fn on_success(&mut self) {
         if let Some(target) = self.target {
             if target.proxy.is_some() {
-                self.region.set_proxy(target.proxy);
+                self.region.set_proxy(target.proxy());
             }
             let plain = !target.replica_read && !target.stale_read;
             // A former leader completes the requests that it has begun. So a success does not
@@ -339,9 +344,9 @@ impl<'a> Selector<'a> {
             index: target.index,
             contacted: target.contacted(),
             known_leader: self.known_leader as usize,
+            replica_read: target.replica_read,
             // The leader gets a stale read as a plain one.
-            needs_leader: !target.replica_read
-                && (!target.stale_read || target.index == self.known_leader as usize),
+            stale_read: target.stale_read && target.index != self.known_leader as usize,
             has_alternatives: self.accepts_any_replica()
                 || target.replica_read
                 || target.stale_read,
@@ -385,7 +390,7 @@ impl<'a> Selector<'a> {
         };
         if self.options.forwarding {
             if self.is_cut_off(leader) {
-                let proxy = Some(self.proxy_or_give_up(now)?);
+                let proxy = u16::try_from(self.proxy_or_give_up(now)?).ok();
                 let direct = Choice::direct(leader, self.stays_stale);
                 return Some(Choice { proxy, ..direct });
             }

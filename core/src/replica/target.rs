@@ -37,8 +37,8 @@ pub(crate) struct AttemptRoute {
     pub(crate) contacted: usize,
     /// The cached leader when the attempt was selected.
     pub(crate) known_leader: usize,
-    /// Whether the peer serves the request only as the leader.
-    pub(crate) needs_leader: bool,
+    pub(crate) replica_read: bool,
+    pub(crate) stale_read: bool,
     /// Whether the request is a read that could have gone to another replica.
     pub(crate) has_alternatives: bool,
 }
@@ -50,9 +50,15 @@ impl AttemptRoute {
             index,
             contacted: index,
             known_leader: index,
-            needs_leader: true,
+            replica_read: false,
+            stale_read: false,
             has_alternatives: false,
         }
+    }
+
+    /// Whether the peer serves the request only as the leader.
+    pub(crate) fn needs_leader(self) -> bool {
+        !self.replica_read && !self.stale_read
     }
 }
 

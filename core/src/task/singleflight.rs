@@ -230,6 +230,11 @@ impl<V: Clone> CompletionGuard<V> {
     pub(crate) fn flight(&self) -> Arc<Flight<V>> {
         self.flight.clone()
     }
+
+    /// Ends the flight with a result.
+    pub(crate) fn complete(self, value: V) {
+        self.flight.end(Ok(value));
+    }
 }
 
 impl<V: Clone> Drop for CompletionGuard<V> {

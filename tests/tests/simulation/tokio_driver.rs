@@ -1,7 +1,7 @@
 //! The workloads through `TokioDriver` and gRPC, on a simulated network in virtual time.
 //!
-//! The slow tests must also find the planted bugs `stream-panic-not-reported` and
-//! `silent-stream-kept`. `tikv_mock::real_driver` describes the faults of connections, and the
+//! The slow tests must also find the planted bugs `stream-panic-not-reported`, `silent-stream-kept`
+//! and `ignore-open-connections`. `tikv_mock::real_driver` describes the faults of connections, and the
 //! check that a driver recovers from them.
 //!
 //! These variables change what `workloads_survive_every_fault` runs. `just sim-driver` sets them.
@@ -31,6 +31,8 @@ use tikv_tests::searches::run_each;
 const SEEDS: Range<u64> = 0..100;
 /// The seeds of every test run.
 const SAMPLE: Range<u64> = 0..4;
+/// Half of these runs have ten minutes in which new connections fail.
+const SIDE_EFFECT_SEEDS: u64 = 16;
 const WORKLOADS: [Workload; 2] = [Workload::Bank, Workload::RawRegister];
 
 /// With several connections, the driver routes around a silent stream, so its calls succeed even
@@ -117,6 +119,11 @@ fn feeds_survive_every_fault_and_catch_up() {
     survive(20..26, &[Workload::Feed]);
 }
 
+#[test]
+fn checks_of_health_do_no_harm() {
+    survive(0..SIDE_EFFECT_SEEDS, &[Workload::SideEffects]);
+}
+
 fn survive(seeds: Range<u64>, workloads: &[Workload]) {
     let mut failures = Vec::new();
     for &workload in workloads {
@@ -161,7 +168,11 @@ mod slow {
     #[ignore = "slow: `just slow` runs it"]
     fn every_mistake_of_the_driver_is_found() {
         for mistake in Mistake::of_driver() {
-            for workload in WORKLOADS {
+            let workloads = match mistake.name() {
+                "ignore-open-connections" => &[Workload::SideEffects][..],
+                _ => &WORKLOADS,
+            };
+            for &workload in workloads {
                 // A client that hangs is found at this limit.
                 let limit = |config: &mut SimConfig| config.time_limit = Duration::from_secs(600);
                 let run = |seed| try_run(workload, seed, |run| run.configure(limit));

@@ -7,42 +7,40 @@
 //! | file | contents |
 //! |---|---|
 //! | `mod` | the checks at the replicas, and their rounds |
-//! | `schedule` | the limit of their rate |
-//! | `at_pd` | the check of many regions in one request to PD |
+//! | `schedule` | the limits of their rate, and of that of the requests to PD |
+//! | `at_pd` | the check of the regions of all stores in one request to PD |
 
 mod at_pd;
 mod schedule;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use self::schedule::{CheckSchedule, CheckStage};
+use self::schedule::{CheckSchedule, CheckStage, PdSchedule};
 use super::Cluster;
-use super::region_loader::PAGE;
+use super::store_monitor::CHECK_INTERVAL;
 use super::test_reads::FoundLeader;
 use crate::backoff::Service;
-use crate::base::{Instant, Key, Mutex, Why, claim_interval};
+use crate::base::{Key, Mutex, Why};
 use crate::driver::Io;
-use crate::health::{AccessKind, AvoidReason, Signal};
+use crate::health::{AvoidReason, Signal};
 use crate::routing::{CachedRegion, Liveness, StoreEntry};
-use crate::task::{CompletionGuard, Flight, Flights, sleep, until};
+use crate::task::{CompletionGuard, Flight, Flights, sleep};
 
-pub(crate) use schedule::ROUND_INTERVAL;
-
-/// The checks of all stores that have ever needed one, by the id of the store.
+/// The checks of a client.
 #[derive(Default)]
-pub(super) struct RouteChecks(Mutex<BTreeMap<u64, Arc<StoreChecks>>>);
+pub(super) struct RouteChecks {
+    /// By the id of each store that has ever needed a check.
+    stores: Mutex<BTreeMap<u64, Arc<StoreChecks>>>,
+    pd_schedule: Mutex<PdSchedule>,
+    at_pd: Arc<Flights<(), ()>>,
+}
 
 /// The checks of the regions at which one store gives no useful response.
 struct StoreChecks {
     store: Arc<StoreEntry>,
     state: Mutex<ChecksState>,
-    /// The request to PD that the rounds have in flight.
-    at_pd: Arc<Flights<(), ()>>,
-    /// The last time at which the store's address or liveness was checked, in nanoseconds.
-    link_checked_at: AtomicU64,
 }
 
 #[derive(Default)]
@@ -52,9 +50,6 @@ struct ChecksState {
     queries: usize,
     /// The duration of the last query to replicas; `None` if it has found no leader.
     query_time: Option<Duration>,
-    /// The number of rounds without a request to PD. A new leader sets the count to the maximum, so
-    /// that the next round queries PD.
-    rounds_without_pd: u32,
     /// The position in the region cache from which further regions of the store are added to a
     /// request to PD.
     cursor: Key,
@@ -62,8 +57,24 @@ struct ChecksState {
 
 struct RegionCheck {
     region: Arc<CachedRegion>,
-    /// Wakes the requests that wait for the check, so it is dropped outside of the lock.
+    /// Whether a request for the region has missed its response at the store.
+    is_missed: bool,
+    /// Completed if another store leads. Its end wakes the requests that wait for the check, so it
+    /// is dropped outside of the lock.
     completion: CompletionGuard<()>,
+}
+
+/// The route of a request that needs the leader.
+pub(crate) struct StalledRoute<'a> {
+    /// The region that the cache has for the request now.
+    pub(crate) region: Arc<CachedRegion>,
+    /// The store that is expected to lead.
+    pub(crate) suspect: &'a Arc<StoreEntry>,
+    /// The store of the cached leader when the route was chosen. It differs from `suspect` if it
+    /// has failed the request, which then has tried a follower.
+    pub(crate) known_leader: u64,
+    /// Whether the request has missed its response. If not, only other requests have.
+    pub(crate) is_missed: bool,
 }
 
 /// A check that was requested. The check continues if this handle is dropped.
@@ -75,35 +86,36 @@ pub(crate) struct RequestedCheck {
 }
 
 impl RequestedCheck {
-    /// Waits until the check has ended. Its result is in the region cache.
-    pub(crate) async fn ended(&self) {
-        let _ = self.completion.wait().await;
+    /// Waits until the check has ended. Returns whether another store leads; the region cache says
+    /// which.
+    pub(crate) async fn has_found_leader(&self) -> bool {
+        self.completion.wait().await.is_ok()
     }
 }
 
-/// The number of rounds after which PD is queried for the regions that no request waits for.
-const ROUNDS_WITHOUT_PD_MAX: u32 = 2;
-
 impl Cluster {
-    /// Checks whether another store than `suspect` leads a region. Concurrent callers share the
-    /// check. `None` if another leader is known already, or too many regions wait.
+    /// Checks whether another store than the suspect leads a region. Concurrent callers share the
+    /// check. `None` if a new leader is known already, or too many regions wait.
     pub(crate) fn check_leader(
         self: &Arc<Self>,
         io: &Io<'_>,
-        region: &Arc<CachedRegion>,
-        suspect: &Arc<StoreEntry>,
+        route: StalledRoute<'_>,
     ) -> Option<RequestedCheck> {
-        let region = self.regions.current(region);
-        if has_other_leader(&region, suspect) {
+        let region = route.region;
+        if has_other_leader(&region, route.suspect)
+            && region.leader_store().id() != route.known_leader
+        {
             return None;
         }
-        let checks = self.route_checks.of(suspect);
+        let checks = self.route_checks.of(route.suspect);
         let now = io.now();
         let mut state = checks.state.lock();
-        let check = state.schedule.request(region.id(), || RegionCheck {
+        let check = state.schedule.request(region.id(), now, || RegionCheck {
             region,
+            is_missed: false,
             completion: CompletionGuard::default(),
         })?;
+        check.data.is_missed |= route.is_missed;
         let is_deferred = check.stage == CheckStage::Deferred;
         let completion = check.data.completion.flight();
         let is_first_round = state.schedule.begin_first_round(now);
@@ -119,25 +131,11 @@ impl Cluster {
         checks.start_queries(self, io);
 
         let state = checks.state.lock();
-        let expected_time = if !is_deferred && state.queries > 0 {
-            state.query_time
-        } else {
-            None
-        };
+        let is_soon = !is_deferred && state.queries > 0;
         Some(RequestedCheck {
             completion,
-            expected_time,
+            expected_time: state.query_time.filter(|_| is_soon),
         })
-    }
-
-    /// Claims a request about the address or the liveness of a store that does not respond. Only
-    /// one caller in a round gets it.
-    pub(crate) fn claim_link_check(&self, store: &Arc<StoreEntry>, now: Instant) -> bool {
-        claim_interval(
-            &self.route_checks.of(store).link_checked_at,
-            now,
-            ROUND_INTERVAL,
-        )
     }
 }
 
@@ -153,11 +151,10 @@ impl RouteChecks {
             Arc::new(StoreChecks {
                 store: store.clone(),
                 state: Mutex::default(),
-                at_pd: Arc::default(),
-                link_checked_at: AtomicU64::new(0),
             })
         };
-        self.0.lock().entry(store.id()).or_insert_with(new).clone()
+        let mut stores = self.stores.lock();
+        stores.entry(store.id()).or_insert_with(new).clone()
     }
 }
 
@@ -165,71 +162,23 @@ impl StoreChecks {
     /// Runs rounds until no check is left. Each round queries the replicas in its first half, and
     /// PD in its second half.
     async fn run_rounds(self: &Arc<Self>, cluster: &Arc<Cluster>, io: &Io<'_>) {
-        while sleep(io, ROUND_INTERVAL / 2, Why::StoreProbe).await.is_ok() {
-            let round_end = io.now() + ROUND_INTERVAL / 2;
-            self.finish_at_pd(cluster, io, round_end).await;
+        while sleep(io, CHECK_INTERVAL / 2, Why::StoreProbe).await.is_ok() {
+            if self.state.lock().schedule.needs_pd() {
+                cluster.check_routes_at_pd(io);
+            }
+            let round_end = io.now() + CHECK_INTERVAL / 2;
             io.sleep_until(round_end, Why::StoreProbe).await;
             let now = io.now();
-            let has_checks = self.state.lock().schedule.begin_round(now);
+            let mut state = self.state.lock();
+            let has_checks = state.schedule.begin_round(now);
+            let expired = state.schedule.take_expired(now);
+            drop(state);
+            drop(expired);
             if !has_checks {
                 return;
             }
             self.start_queries(cluster, io);
         }
-    }
-
-    /// Queries PD for the checks that have no result, and ends them by `deadline`. The request also
-    /// has other regions of the store, since the rate limit may prevent their checks at the
-    /// replicas.
-    async fn finish_at_pd(
-        self: &Arc<Self>,
-        cluster: &Arc<Cluster>,
-        io: &Io<'_>,
-        deadline: Instant,
-    ) {
-        let waiting: Vec<Arc<CachedRegion>> = {
-            let mut state = self.state.lock();
-            let started = state.schedule.start_at_pd(PAGE).into_iter();
-            let waiting = Vec::from_iter(started.map(|check| check.region.clone()));
-            state.rounds_without_pd += 1;
-            if waiting.is_empty() && state.rounds_without_pd < ROUNDS_WITHOUT_PD_MAX {
-                return;
-            }
-            state.rounds_without_pd = 0;
-            waiting
-        };
-
-        let checks = self.clone();
-        let cluster = cluster.clone();
-        let mut regions = waiting.clone();
-        let query = self
-            .at_pd
-            .join(io, "check_routes", (), move |io| async move {
-                io.never_report_slow();
-                let limit = PAGE - regions.len();
-                regions.extend(checks.next_unchecked_regions(&cluster, limit, io.now()));
-                checks.query_pd(&cluster, &io, regions).await;
-            });
-        // If PD hangs, the next round still queries the replicas.
-        let _ = until(io, Some(deadline), Why::Response, query).await;
-        for region in waiting {
-            self.end_check(region.id());
-        }
-    }
-
-    /// Moves the cursor past the next `limit` cached regions of the store, and returns those that
-    /// this round has not checked.
-    fn next_unchecked_regions(
-        &self,
-        cluster: &Cluster,
-        limit: usize,
-        now: Instant,
-    ) -> Vec<Arc<CachedRegion>> {
-        let mut state = self.state.lock();
-        let cache = &cluster.regions.cache;
-        let mut regions = cache.led_by(self.store.id(), &mut state.cursor, limit, now);
-        regions.retain(|region| !state.schedule.has_started(region.id()));
-        regions
     }
 
     /// Starts the queued checks that the schedule allows.
@@ -250,48 +199,48 @@ impl StoreChecks {
         }
     }
 
-    /// Queries the replicas of a region for its leader. If they give no response, the check stays
-    /// open for the request to PD in the second half of the round.
+    /// Queries the replicas of a region for its leader. If they know none, the check stays open for
+    /// a request to PD.
     async fn query_replicas(
         self: &Arc<Self>,
         cluster: &Arc<Cluster>,
         io: &Io<'_>,
         region: Arc<CachedRegion>,
     ) {
+        let cached = region.leader_index();
         let mut stores = region.peers().iter().map(|peer| peer.store.id());
         let suspect = stores.position(|id| id == self.store.id());
-        let suspect = suspect.unwrap_or(region.leader_index());
+        let suspect = suspect.unwrap_or(cached);
         let found = cluster.stores.find_leader(io, &region, suspect).await;
-        let id = region.id();
-        match found {
-            FoundLeader::Confirmed(leader) => self.switch_leader(cluster, io, &region, leader),
-            // The region may have new peers.
-            FoundLeader::Unknown => self.query_pd(cluster, io, vec![region]).await,
-            FoundLeader::Named(_) | FoundLeader::NoResponse => {}
-        }
-
-        let has_result = found != FoundLeader::NoResponse;
-        let time = has_result.then(|| io.now().since(io.began()));
+        let time = (found != FoundLeader::NoResponse).then(|| io.now().since(io.began()));
         {
             let mut state = self.state.lock();
             state.queries -= 1;
             state.query_time = time;
         }
-        if has_result {
-            self.end_check(id);
+        match found {
+            FoundLeader::Confirmed(leader) => {
+                self.switch_leader(cluster, io, &region, cached, leader);
+            }
+            FoundLeader::Named(_) => drop(self.end_check(region.id())),
+            // The region may have new peers.
+            FoundLeader::Unknown => cluster.check_routes_at_pd(io),
+            FoundLeader::NoResponse => {}
         }
     }
 
-    /// Records that the peer with the index `leader` has served a test read as the leader.
+    /// Records that the peer with the index `leader` has served a test read as the leader. The
+    /// cached leader had the index `cached` before that read.
     fn switch_leader(
         self: &Arc<Self>,
         cluster: &Arc<Cluster>,
         io: &Io<'_>,
         region: &CachedRegion,
+        cached: usize,
         leader: usize,
     ) {
         // A request may have learned of a newer leader while the test read was in flight.
-        if !has_other_leader(region, &self.store) {
+        if region.leader_index() == cached || !has_other_leader(region, &self.store) {
             region.switch_leader(leader);
         }
         let recoveries = cluster.call_options.recoveries();
@@ -301,23 +250,20 @@ impl StoreChecks {
 
     /// Ends the check of a region whose leader has left the store, and starts further checks.
     fn on_moved(self: &Arc<Self>, cluster: &Arc<Cluster>, io: &Io<'_>, region: u64) {
-        {
-            let mut state = self.state.lock();
-            state.schedule.on_moved();
-            state.rounds_without_pd = ROUNDS_WITHOUT_PD_MAX;
+        self.state.lock().schedule.on_moved();
+        cluster.route_checks.pd_schedule.lock().on_moved(io.now());
+        if let Some(check) = self.end_check(region) {
+            // The leaders of other regions may have left long ago, for no fault of the store.
+            if check.is_missed {
+                let signal = Signal::Marked(AvoidReason::LeaderLeft);
+                cluster.stores.observe(io, &self.store, signal);
+            }
+            check.completion.complete(());
         }
-        let health = self.store.health();
-        if health.is_suspected(AccessKind::Read) || health.is_suspected(AccessKind::Write) {
-            let signal = Signal::Marked(AvoidReason::LeaderLeft);
-            cluster.stores.observe(io, &self.store, signal);
-        }
-        self.end_check(region);
         self.start_queries(cluster, io);
     }
 
-    fn end_check(&self, region: u64) {
-        // Dropping the check wakes its waiters, so the lock is released first.
-        let ended = self.state.lock().schedule.end(region);
-        drop(ended);
+    fn end_check(&self, region: u64) -> Option<RegionCheck> {
+        self.state.lock().schedule.end(region)
     }
 }

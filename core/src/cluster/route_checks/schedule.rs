@@ -1,22 +1,61 @@
-//! Decides when the regions of one store are checked. No I/O and no clock.
+//! Decides when the regions of one store are checked, and when PD is asked. No I/O and no clock.
 //!
 //! A check that finds nothing only adds load to a cluster that may be overloaded. So each round
 //! allows one check, and a check that finds a new leader allows two more. A region is checked at
-//! most once in a round. The regions beyond that limit are checked at PD, all in one request.
+//! most once in a round. The regions beyond that limit are checked at PD, in one request for all
+//! stores.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use crate::base::Instant;
+use crate::cluster::store_monitor::CHECK_INTERVAL;
+use crate::plant;
 
-/// The length of a round.
-pub(crate) const ROUND_INTERVAL: Duration = Duration::from_millis(500);
+/// The longest interval between the requests to PD of a search that finds nothing.
+const PD_INTERVAL_MAX: Duration = Duration::from_secs(2);
+/// The round from which PD is asked although the replicas keep naming the suspected store. Only PD
+/// shows that a region has split, and that its other half has a new leader.
+const ROUNDS_BEFORE_PD: u32 = 4;
 /// The largest allowance that accumulates over rounds without checks.
 const SAVED_MAX: usize = 4;
 /// The most checks that start at once.
 pub(super) const ALLOWANCE_MAX: usize = 32;
 /// The most regions that wait for a check.
 const CHECKS_MAX: usize = 1_024;
+
+/// The requests to PD of all stores.
+#[derive(Default)]
+pub(super) struct PdSchedule {
+    /// The start of the search, or the last time at which it has found a new leader.
+    fruitless_since: Instant,
+    requested_at: Instant,
+    requests: usize,
+}
+
+impl PdSchedule {
+    /// Whether PD may be asked again. The interval is a sixteenth of the time for which the search
+    /// has found nothing.
+    pub(super) fn is_due(&self, now: Instant) -> bool {
+        plant!(ChecksFloodPd => true);
+        let fruitless = self.requested_at.since(self.fruitless_since);
+        now >= self.requested_at + (fruitless / 16).min(PD_INTERVAL_MAX)
+    }
+
+    /// Records a request, and returns its number. After a long gap, it begins a new search.
+    pub(super) fn on_request(&mut self, now: Instant) -> usize {
+        if self.requests == 0 || now.since(self.requested_at) > 2 * PD_INTERVAL_MAX {
+            self.fruitless_since = now;
+        }
+        self.requested_at = now;
+        self.requests += 1;
+        self.requests
+    }
+
+    pub(super) fn on_moved(&mut self, now: Instant) {
+        self.fruitless_since = now;
+    }
+}
 
 /// The checks of one store. `T` is the data of a check.
 pub(super) struct CheckSchedule<T> {
@@ -30,12 +69,16 @@ pub(super) struct CheckSchedule<T> {
     allowance: usize,
     /// The start of the last round.
     round_at: Instant,
-    /// Whether a task begins the rounds.
-    has_rounds: bool,
+    /// The number of the current round; zero while no task begins rounds.
+    round: u32,
+    /// Whether a leader has left since the last request to PD. Others have probably left too.
+    has_moved: bool,
 }
 
 pub(super) struct ScheduledCheck<T> {
     pub(super) stage: CheckStage,
+    /// The last time at which a request has asked for the check.
+    wanted_at: Instant,
     pub(super) data: T,
 }
 
@@ -55,7 +98,8 @@ impl<T> Default for CheckSchedule<T> {
             started: BTreeSet::new(),
             allowance: SAVED_MAX,
             round_at: Instant::ZERO,
-            has_rounds: false,
+            round: 0,
+            has_moved: false,
         }
     }
 }
@@ -65,8 +109,9 @@ impl<T> CheckSchedule<T> {
     pub(super) fn request(
         &mut self,
         region: u64,
+        now: Instant,
         new: impl FnOnce() -> T,
-    ) -> Option<&ScheduledCheck<T>> {
+    ) -> Option<&mut ScheduledCheck<T>> {
         if !self.checks.contains_key(&region) && self.checks.len() < CHECKS_MAX {
             let stage = if self.started.contains(&region) {
                 CheckStage::Deferred
@@ -74,29 +119,33 @@ impl<T> CheckSchedule<T> {
                 self.queue.push_back(region);
                 CheckStage::Queued
             };
-            self.checks
-                .insert(region, ScheduledCheck { stage, data: new() });
+            let check = ScheduledCheck {
+                stage,
+                wanted_at: now,
+                data: new(),
+            };
+            self.checks.insert(region, check);
         }
-        self.checks.get(&region)
+        let check = self.checks.get_mut(&region)?;
+        check.wanted_at = now;
+        Some(check)
     }
 
     /// Begins the first round, unless rounds are running. If it returns `true`, the caller must
     /// begin the next ones.
     pub(super) fn begin_first_round(&mut self, now: Instant) -> bool {
-        if self.has_rounds {
-            return false;
-        }
-        self.begin_round(now)
+        self.round == 0 && self.begin_round(now)
     }
 
-    /// Begins a round. Returns `false` if no check is left, which ends the rounds.
+    /// Begins a round. Returns `false` if nothing is left to check, which ends the rounds.
     pub(super) fn begin_round(&mut self, now: Instant) -> bool {
         self.started.clear();
-        self.has_rounds = !self.checks.is_empty();
-        if !self.has_rounds {
+        if self.checks.is_empty() && !self.has_moved {
+            self.round = 0;
             return false;
         }
-        let rounds = now.since(self.round_at).as_millis() / ROUND_INTERVAL.as_millis();
+        self.round = self.round.saturating_add(1);
+        let rounds = now.since(self.round_at).as_millis() / CHECK_INTERVAL.as_millis();
         let saved = (self.allowance as u128 + rounds).min(SAVED_MAX as u128);
         self.allowance = self.allowance.max(saved as usize);
         self.round_at = now;
@@ -120,21 +169,31 @@ impl<T> CheckSchedule<T> {
         self.checks.get(&region).map(|check| &check.data)
     }
 
-    /// Starts up to `limit` checks at PD: those that have no result yet, and then queued ones.
-    pub(super) fn start_at_pd(&mut self, limit: usize) -> Vec<&T> {
-        let running = self
-            .checks
-            .iter()
-            .filter(|(_, check)| check.stage == CheckStage::Running);
-        let mut regions: Vec<u64> = running.map(|(region, _)| *region).take(limit).collect();
-        while regions.len() < limit {
-            let Some(region) = self.dequeue() else {
-                break;
-            };
-            regions.push(region);
-        }
-        let checks = regions.iter().filter_map(|region| self.checks.get(region));
-        checks.map(|check| &check.data).collect()
+    /// Removes the checks whose replicas have given no result in their round, and those that no
+    /// request has wanted for as long as PD may take to be asked. A request that still waits asks
+    /// again in each round.
+    pub(super) fn take_expired(&mut self, now: Instant) -> Vec<T> {
+        let is_expired = |(_, check): &(&u64, &ScheduledCheck<T>)| {
+            check.stage == CheckStage::Running || now.since(check.wanted_at) > PD_INTERVAL_MAX
+        };
+        let expired = Vec::from_iter(self.checks.iter().filter(is_expired).map(|it| *it.0));
+        let expired = Vec::from_iter(expired.into_iter().filter_map(|it| self.end(it)));
+        self.queue.retain(|it| self.checks.contains_key(it));
+        expired
+    }
+
+    /// Whether the next request to PD should have regions of this store.
+    pub(super) fn needs_pd(&self) -> bool {
+        let is_due = |check: &ScheduledCheck<T>| {
+            check.stage != CheckStage::Deferred || self.round >= ROUNDS_BEFORE_PD
+        };
+        self.has_moved || self.checks.values().any(is_due)
+    }
+
+    /// Records a request to PD, and returns all checks for it.
+    pub(super) fn start_at_pd(&mut self) -> impl Iterator<Item = &T> {
+        self.has_moved = false;
+        self.checks.values().map(|check| &check.data)
     }
 
     /// Marks the next queued check as running, and returns its region.
@@ -150,14 +209,16 @@ impl<T> CheckSchedule<T> {
         }
     }
 
-    /// Whether the replicas of a region were queried in this round.
-    pub(super) fn has_started(&self, region: u64) -> bool {
-        self.started.contains(&region)
-    }
-
     /// Records that a check has found a new leader.
     pub(super) fn on_moved(&mut self) {
         self.allowance = (self.allowance + 2).min(ALLOWANCE_MAX);
+        self.has_moved = true;
+    }
+
+    /// Removes the check of a region unless its replicas have been queried in this round.
+    pub(super) fn end_queued(&mut self, region: u64) -> Option<T> {
+        let is_queued = self.checks.get(&region)?.stage == CheckStage::Queued;
+        is_queued.then(|| self.end(region)).flatten()
     }
 
     /// Removes the check of a region.
@@ -172,7 +233,7 @@ mod tests {
 
     fn request(schedule: &mut CheckSchedule<u64>, regions: std::ops::Range<u64>) {
         for region in regions {
-            schedule.request(region, || region);
+            schedule.request(region, Instant::ZERO, || region);
         }
     }
 
@@ -191,7 +252,7 @@ mod tests {
         let rounds: [&[u64]; 5] = [&[0, 1, 2, 3], &[4], &[5], &[0], &[1]];
         for (round, expected) in (0..).zip(rounds) {
             request(schedule, 0..6);
-            assert!(schedule.begin_round(Instant::ZERO + ROUND_INTERVAL * round));
+            assert!(schedule.begin_round(Instant::ZERO + CHECK_INTERVAL * round));
             assert_eq!(run(schedule), expected);
         }
     }
@@ -214,20 +275,65 @@ mod tests {
         assert_eq!(run(schedule), [0]);
         request(schedule, 0..1);
         assert!(!schedule.begin_first_round(Instant::ZERO));
-        assert!(run(schedule).is_empty() && schedule.start_at_pd(9).is_empty());
+        assert!(run(schedule).is_empty());
         assert!(schedule.begin_round(Instant::from_millis(500)));
         assert_eq!(run(schedule), [0]);
         assert!(!schedule.begin_round(Instant::from_millis(1_000)));
     }
 
     #[test]
-    fn unfinished_checks_go_to_pd_and_a_full_schedule_refuses_new_checks() {
+    fn a_region_whose_replicas_respond_needs_pd_only_from_the_fourth_round() {
         let schedule = &mut CheckSchedule::default();
+        request(schedule, 0..1);
+        for (round, expected) in (0..).zip([false, false, false, true, true]) {
+            assert!(schedule.begin_round(Instant::ZERO + CHECK_INTERVAL * round));
+            assert!(schedule.needs_pd());
+            assert_eq!(run(schedule), [0]);
+            request(schedule, 0..1);
+            assert_eq!(schedule.needs_pd(), expected, "{round}");
+        }
+    }
+
+    #[test]
+    fn a_full_schedule_refuses_new_checks_until_some_expire() {
+        let schedule = &mut CheckSchedule::default();
+        let at = Instant::from_millis;
         request(schedule, 0..CHECKS_MAX as u64);
-        assert!(schedule.request(9_999, || 0).is_none());
+        assert!(schedule.request(9_999, at(0), || 0).is_none());
         schedule.start_next();
-        schedule.end(1);
-        assert_eq!(schedule.start_at_pd(3), [&0, &2, &3]);
-        assert_eq!(schedule.start_next(), Some(&4));
+        assert_eq!(schedule.take_expired(at(500)), [0]);
+        schedule.request(7, at(2_000), || 7);
+        assert_eq!(schedule.take_expired(at(2_500)).len(), CHECKS_MAX - 2);
+        assert_eq!(Vec::from_iter(schedule.start_at_pd()), [&7]);
+        assert_eq!(schedule.start_next(), Some(&7));
+    }
+
+    #[test]
+    fn pd_is_asked_less_often_until_a_leader_moves_or_the_search_ends() {
+        // The time for which PD was asked every second, what has happened then, and the interval.
+        for (seconds, then, interval_ms) in [
+            (0, "", 0),
+            (8, "", 500),
+            (24, "", 1_500),
+            (600, "", 2_000),
+            (600, "move", 0),
+            (600, "gap", 0),
+        ] {
+            let mut schedule = PdSchedule::default();
+            let mut now = Instant::ZERO;
+            for second in 0..=seconds {
+                now = Instant::from_millis(9_000 + second * 1_000);
+                schedule.on_request(now);
+            }
+            if then == "move" {
+                schedule.on_moved(now);
+            } else if then == "gap" {
+                now = now + Duration::from_secs(5);
+                schedule.on_request(now);
+            }
+            let mut waits = (0..).map(Duration::from_millis);
+            let interval = waits.find(|wait| schedule.is_due(now + *wait)).unwrap();
+            assert_eq!(interval.as_millis(), interval_ms, "{seconds} {then}");
+        }
     }
 }

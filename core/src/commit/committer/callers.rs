@@ -143,7 +143,7 @@ impl AwaitedCommit for Committer {
             .task
             .oldest()
             .is_some_and(|task| task.last_cause.is_none());
-        if is_healthy {
+        if is_healthy && !self.point.is_connecting() {
             return ForbidOutcome::Healthy;
         }
         match self.point.forbid() {

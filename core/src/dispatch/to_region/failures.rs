@@ -4,7 +4,8 @@
 use tikv_proto::errorpb;
 
 use super::Attempts;
-use super::reroute::{BetterRoute, LastAttempt};
+use super::leaving::LastAttempt;
+use super::reroute::BetterRoute;
 use crate::base::{BackoffKind, Error, Result, TransportError, Why};
 use crate::call::Call;
 use crate::dispatch::request::{Relocate, SendOutcome};
@@ -66,8 +67,18 @@ impl Attempts<'_> {
         call: &mut Call<'_>,
         target: &SelectedReplica<'_>,
         command: &Command,
-        error: TransportError,
+        mut error: TransportError,
     ) -> Result<Option<SendOutcome<Response>>> {
+        // The driver has dropped such a request without a reply.
+        if let Some((guard, parts)) = &self.options.commits
+            && guard.has_withdrawn(parts)
+            && error.may_have_been_sent()
+        {
+            error = TransportError::Deadline {
+                address: target.contacted().meta().address.clone(),
+                sent: false,
+            };
+        }
         let is_rerouted = match self.take_better_route() {
             Some(BetterRoute::BesideOpen(first)) => {
                 return self
@@ -98,6 +109,9 @@ impl Attempts<'_> {
             self.selector.on_transport_error(&error, call.now())
         };
 
+        let stores = &self.cluster.stores;
+        let has_just_passed =
+            error.is_response_timeout() && !stores.is_check_due(target.contacted(), call.now());
         let mut cause = target.contacted().failure(error);
         if let Error::Transport(failure) = &mut cause {
             failure.region = Some(self.selector.region().id());
@@ -117,8 +131,12 @@ impl Attempts<'_> {
             // Started even without time left: otherwise calls with short timeouts would never
             // detect an unresponsive store.
             RetryDecision::Probe => {
-                let stores = &self.cluster.stores;
-                let probe = stores.probe_briefly(call.io(), target.contacted());
+                let probe = async {
+                    if has_just_passed {
+                        return Liveness::Reachable;
+                    }
+                    stores.probe_briefly(call.io(), target.contacted()).await
+                };
                 let liveness = match call.wait(Why::StoreProbe, probe).await {
                     Ok(liveness) => liveness,
                     Err(Error::Closed) => return Err(Error::Closed),
@@ -154,8 +172,10 @@ impl Attempts<'_> {
         }
         match error {
             // An unsent attempt counts too: requests that hang may have filled the store's queue.
-            TransportError::Deadline { sent, .. } => self.on_timeout(*sent),
-            _ if error.is_response_timeout() => self.on_timeout(true),
+            TransportError::Deadline { sent, .. } => {
+                self.on_attempt_ended(LastAttempt::TimedOut, !sent);
+            }
+            _ if error.is_response_timeout() => self.on_attempt_ended(LastAttempt::TimedOut, false),
             TransportError::Closed { .. } | TransportError::Refused(_) => {
                 self.state = LastAttempt::Settled
             }

@@ -7,8 +7,8 @@
 //! | file | contents |
 //! |---|---|
 //! | `failures` | the handling of region errors and transport errors |
-//! | `reroute` | the checks that an attempt without a useful response starts |
-//! | `leaving` | the results of those checks for which a request is sent to another store |
+//! | `leaving` | the decisions for an attempt without a useful response: its checks, and its route |
+//! | `reroute` | the facts for those decisions, and their execution |
 //! | `resend` | a request that is sent to another store while its first attempt stays open |
 
 mod failures;
@@ -21,8 +21,8 @@ use std::time::Duration;
 
 use tikv_proto::errorpb;
 
-use self::leaving::WhenOverdue;
-use self::reroute::{BetterRoute, BusyWaitEnd, LastAttempt};
+use self::leaving::{LastAttempt, WhenOverdue};
+use self::reroute::{BetterRoute, BusyWaitEnd};
 use super::concurrency::feed_slot;
 use super::measure;
 use super::request::{RequestKind, SendOptions, SendOutcome, Sent};
@@ -35,7 +35,7 @@ use crate::driver::{Io, Rpc};
 use crate::health::{AccessKind, Signal};
 use crate::plant;
 use crate::replica::{self, SelectedReplica, Selector};
-use crate::routing::CachedRegion;
+use crate::routing::{CachedRegion, StoreEntry};
 use crate::task::{BytePermit, join_all, until};
 use crate::telemetry::metrics::RoutingMeasure;
 use crate::wire::command::RequestEncoder;
@@ -104,10 +104,12 @@ struct Attempts<'a> {
     kept_open: u8,
     when_overdue: WhenOverdue,
     access: AccessKind,
+    /// The version of a read, which a test of its store repeats.
+    read_version: u64,
     state: LastAttempt,
     /// The time at which the last attempt was sent.
     sent_at: Instant,
-    /// Whether that attempt has gone to a leader whose store was suspected.
+    /// Whether that attempt has gone to a leader whose store was suspected or out of service.
     is_at_suspect: bool,
     /// The time for which the first attempt has waited for the check of its route.
     check_wait_ms: u8,
@@ -221,7 +223,9 @@ impl<'a> Attempts<'a> {
     ) -> Self {
         let call_options = call.options();
         let mut replicas = replica::SelectorOptions::default();
+        let mut read_version = 0;
         if options.kind.is_read() {
+            read_version = command.read_version();
             if call.config().next_gen {
                 replicas.is_read = true;
                 replicas.leader_only = true;
@@ -254,6 +258,7 @@ impl<'a> Attempts<'a> {
             } else {
                 AccessKind::Write
             },
+            read_version,
             state: LastAttempt::Settled,
             sent_at: Instant::ZERO,
             is_at_suspect: false,
@@ -304,7 +309,11 @@ impl<'a> Attempts<'a> {
             if self.selector.lost_stores().next().is_some() {
                 let stores = &self.cluster.stores;
                 let lost = self.selector.lost_stores();
-                join_all(lost.map(|store| stores.probe_for_request(call, store))).await;
+                let leader = self.selector.region().leader_store().id();
+                let probe = |store: &'a Arc<StoreEntry>| {
+                    stores.probe_for_request(call, store, store.id() == leader)
+                };
+                join_all(lost.map(probe)).await;
             }
             let mut now = call.now();
             let Some(target) = self.selector.next(now) else {
@@ -525,7 +534,11 @@ impl<'a> Attempts<'a> {
         self.sends += 1;
         self.state = LastAttempt::InFlight;
         self.sent_at = now;
-        self.is_at_suspect = target.store.health().is_suspected(self.access) && target.is_leader;
+        // A stale read falls back to the cached leader even if that is out of service.
+        let health = target.store.health();
+        let is_doubtful_retry = self.sends > 1 && health.is_out_of_service();
+        self.is_at_suspect =
+            (health.is_suspected(self.access) || is_doubtful_retry) && target.is_leader;
         Ok(())
     }
 

@@ -2,61 +2,40 @@
 //! connection, is overdue, times out, is dropped, or is refused as busy.
 //!
 //! A slow link or an expensive request looks the same as a store that hangs. So only the result of
-//! a check changes a route. `cluster::route_checks` looks for another leader, and
-//! `cluster::store_probes` tests whether the store serves reads. Both continue without the request.
+//! a check changes a route. This file collects the facts for `leaving`, and carries out its
+//! decisions. `cluster::route_checks` looks for another leader, and `cluster::store_probes` tests
+//! whether the store serves reads. Both continue without the request.
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, Either, join, select};
+use futures_util::future::{BoxFuture, Either, OptionFuture, join, select};
 use tikv_proto::metapb;
 
 use super::Attempts;
-use super::leaving::{RouteFacts, WhenOverdue};
-use crate::base::{BackoffKind, Counted, Error, Instant, Result, Why, boxed};
+use super::leaving::{AfterAttempt, Checks, LastAttempt, RouteFacts, StallStep, WhenOverdue};
+use crate::base::{BackoffKind, Counted, Error, Instant, Key, Result, Why, boxed};
 use crate::call::Call;
-use crate::cluster::{OVERDUE, ROUND_INTERVAL, ReadTest};
+use crate::cluster::{CHECK_INTERVAL, ReadKind, ReadTest, RequestedCheck, StalledRoute};
 use crate::driver::Io;
 use crate::driver::perform::{DROPPED_LATE, OVERDUE_AFTER, OpenRequest, Reroute};
-use crate::driver::responder::ReplySlot;
 use crate::health::Signal;
 use crate::pd::BRIEF_PD_TIMEOUT;
 use crate::plant;
 use crate::replica::AttemptRoute;
-use crate::routing::{InvalidReason, Liveness, StoreEntry};
+use crate::routing::{CachedRegion, InvalidReason, Liveness, StoreEntry};
 use crate::task::{sleep, until};
+use crate::wire::Command;
 
-/// Most connections open within this time, so that they cause no check.
-const CONNECT_TIME: Duration = Duration::from_millis(200);
-/// The time for which a read of many keys causes no check.
-const SCAN_TIME: Duration = Duration::from_secs(1);
-/// The longest time for which a request waits for a check before it is sent.
-const CHECK_WAIT_MAX: Duration = Duration::from_millis(250);
 /// A check is awaited for this multiple of its expected time, plus [`CHECK_WAIT_MARGIN`].
 const CHECK_WAIT_FACTOR: u32 = 10;
 const CHECK_WAIT_MARGIN: Duration = Duration::from_millis(10);
-/// If an attempt ends within this multiple of its wait for a check, the wait counts as the cause
-/// of its timeout or cancellation.
-const LOST_TIME_FACTOR: u32 = 10;
-
 /// A store that needs this long only to name another leader is suspected.
 const SLOW_HINT_TIME: Duration = Duration::from_millis(150);
 /// The most attempts of a request that are kept open. A resend can return to the same store, for
 /// example as a stale read that no follower can serve.
 const KEPT_OPEN_MAX: u8 = 3;
-
-/// The state of the last attempt. It decides whether the end of the request starts a check.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum LastAttempt {
-    /// No check is needed: no attempt was sent, the attempt has shown no problem with its route, or
-    /// the check has started already.
-    Settled,
-    /// The first attempt waits for the check of its route.
-    AwaitsCheck,
-    InFlight,
-    Failed,
-}
 
 /// The result of an attempt's search for a better route.
 pub(super) enum BetterRoute {
@@ -75,6 +54,13 @@ pub(super) enum BusyWaitEnd {
     NewLeader,
 }
 
+/// The checks that were started, and that a request may wait for.
+struct StartedChecks {
+    leader: Option<RequestedCheck>,
+    reads: Option<BoxFuture<'static, Liveness>>,
+    address: Option<BoxFuture<'static, ()>>,
+}
+
 impl Reroute for Attempts<'_> {
     fn overdue_at(&self) -> Instant {
         if self.is_at_suspect {
@@ -83,9 +69,20 @@ impl Reroute for Attempts<'_> {
         self.sent_at + OVERDUE_AFTER
     }
 
-    fn search<'a>(&'a self, _: &'a Io<'_>, request: Arc<ReplySlot>) -> BoxFuture<'a, Arc<str>> {
+    fn search<'a>(
+        &'a self,
+        io: &'a Io<'_>,
+        request: OpenRequest,
+        command: Option<&Command>,
+    ) -> BoxFuture<'a, Arc<str>> {
+        if let Some((guard, parts)) = &self.options.commits
+            && let Some(shared) = request.share(io)
+        {
+            guard.on_stalled(parts, shared);
+        }
+        let key = self.key_in_region(command);
         boxed(async move {
-            let Some(address) = self.find_better_route(&request).await else {
+            let Some(address) = self.find_better_route(&request, &key).await else {
                 return std::future::pending().await;
             };
             *self.better_route.lock() = Some(Box::new(BetterRoute::Known));
@@ -113,7 +110,7 @@ impl Drop for Attempts<'_> {
     #[inline]
     fn drop(&mut self) {
         if self.state != LastAttempt::Settled {
-            self.on_unsettled_end();
+            self.on_attempt_ended(self.state, false);
         }
     }
 }
@@ -128,26 +125,26 @@ impl Attempts<'_> {
     /// fail if its timeout is short, or if it is a raw write, which is not resent.
     ///
     /// The store may well serve the request. So this waits only for a check that is likely to end
-    /// soon, and for at most a quarter of the call's time.
+    /// soon, and for at most half a round or a quarter of the call's time.
     pub(super) async fn check_before_sending(&mut self, call: &Call<'_>) {
         let region = self.selector.region();
-        let store = region.leader_store();
         let will_contact_leader =
-            store.liveness() == Liveness::Reachable || call.config().forwarding;
+            region.leader_store().liveness() == Liveness::Reachable || call.config().forwarding;
         if !will_contact_leader || !self.selector.is_for_leader() {
             return;
         }
-        let Some(check) = self.cluster.check_leader(self.io, region, store) else {
+        let route = AttemptRoute::to_leader(region.leader_index());
+        let Some(check) = self.check_leader(route, region.start(), false) else {
             return;
         };
 
         let now = call.now();
         let time_left = call.deadline().map_or(Duration::MAX, |it| it.since(now));
-        let limit = CHECK_WAIT_MAX.min(time_left / 4);
+        let limit = (CHECK_INTERVAL / 2).min(time_left / 4);
         if let Some(expected) = check.expected_time.filter(|time| *time < limit) {
             let end = now + limit.min(expected * CHECK_WAIT_FACTOR + CHECK_WAIT_MARGIN);
             self.state = LastAttempt::AwaitsCheck;
-            let _ = until(self.io, Some(end), Why::Response, check.ended()).await;
+            let _ = until(self.io, Some(end), Why::Response, check.has_found_leader()).await;
             self.state = LastAttempt::Settled;
             let waited = call.now().since(now);
             self.check_wait_ms = u8::try_from(waited.as_millis()).unwrap_or(u8::MAX);
@@ -164,6 +161,7 @@ impl Attempts<'_> {
         cause: Error,
     ) -> Result<BusyWaitEnd> {
         let region = self.selector.region();
+        let key = region.start();
         let leader = region.leader_index();
         let (_, busy_store) = cause.region_and_store();
         // A read with a busy threshold has asked for such refusals.
@@ -173,12 +171,9 @@ impl Attempts<'_> {
         let is_leader_busy = busy_store == Some(self.store(leader).id()) && !is_expected;
 
         // A check may have found the new leader while the refusal was on its way.
-        let has_moved = self
-            .selector
-            .current()
-            .is_some_and(|route| route.needs_leader && self.has_new_leader(route));
-        if has_moved {
-            self.leave_replaced_region();
+        let route = self.selector.current();
+        if route.is_some_and(|route| self.has_new_leader(route, key)) {
+            self.leave_replaced_region(key);
             return Ok(BusyWaitEnd::NewLeader);
         }
 
@@ -187,18 +182,19 @@ impl Attempts<'_> {
             return backoff.await.map(|()| BusyWaitEnd::BackoffOver);
         }
         self.state = LastAttempt::Settled;
-        self.suspect_leader(self.store(leader));
         let route = AttemptRoute::to_leader(leader);
+        self.suspect(route);
         let new_leader = async {
-            while !self.has_new_leader(route) {
-                self.next_leader_check(route).await?;
+            while !self.has_new_leader(route, key) {
+                self.wait_for_leader_check(self.check_leader(route, key, true))
+                    .await?;
             }
-            self.leave_replaced_region();
+            self.leave_replaced_region(key);
             Ok(BusyWaitEnd::NewLeader)
         };
-        match select(backoff, pin!(new_leader)).await {
-            Either::Left((ended, _)) => ended.map(|()| BusyWaitEnd::BackoffOver),
-            Either::Right((ended, _)) => ended,
+        match select(pin!(new_leader), backoff).await {
+            Either::Left((ended, _)) => ended,
+            Either::Right((ended, _)) => ended.map(|()| BusyWaitEnd::BackoffOver),
         }
     }
 
@@ -217,98 +213,166 @@ impl Attempts<'_> {
                 .on(Signal::Missed(self.access, self.sent_at), now);
         }
         let region = self.selector.region();
-        if let Some(index) = region
-            .index_of(leader)
-            .filter(|it| *it != region.leader_index())
-        {
-            self.cluster
-                .stores
-                .probe_new_leader(call, self.store(index))
-                .await;
+        let index = region.index_of(leader);
+        if let Some(index) = index.filter(|it| *it != region.leader_index()) {
+            let stores = &self.cluster.stores;
+            stores.probe_new_leader(call, self.store(index)).await;
         }
     }
 
-    /// Starts the checks of an attempt that has timed out.
-    pub(super) fn on_timeout(&mut self, was_sent: bool) {
-        self.state = LastAttempt::Settled;
-        let Some(route) = self.selector.current() else {
-            return;
-        };
-        if self.has_lost_time_to_check() {
-            return self.end_suspicion();
-        }
-        self.on_missed(route);
-        let store = self.store(route.contacted);
-        if !was_sent && self.cluster.claim_link_check(store, self.io.now()) {
-            self.cluster.stores.resolve_later(self.io, vec![store.id()]);
-        }
-    }
-
-    /// Starts the checks of a request that is dropped, or that gives up after a failure. It has not
-    /// tried all replicas, so the next request would take the same route.
+    /// Starts the checks of an attempt that has timed out, or that is the last of its request.
     #[cold]
-    fn on_unsettled_end(&self) {
-        let now = self.io.now();
-        if self.state == LastAttempt::AwaitsCheck || self.has_lost_time_to_check() {
-            self.end_suspicion();
-        } else if self.state == LastAttempt::Failed {
-            let region = self.selector.region();
-            if self.selector.is_for_leader() && !region.is_expired(now) {
-                self.suspect_leader(region.leader_store());
+    pub(super) fn on_attempt_ended(&mut self, state: LastAttempt, is_unsent: bool) {
+        self.state = LastAttempt::Settled;
+        let region = self.selector.region();
+        // After a failure, the next request goes to the cached leader again.
+        let current = self.selector.current();
+        let route = current.filter(|_| state != LastAttempt::Failed);
+        let route = route.unwrap_or(AttemptRoute::to_leader(region.leader_index()));
+        let mut facts = self.facts(route, is_unsent);
+        if state == LastAttempt::Failed {
+            facts.needs_leader = self.selector.is_for_leader() && !region.is_expired(self.io.now());
+        }
+        match state.consequence(facts) {
+            AfterAttempt::Excuse => {
+                let health = region.leader_store().health();
+                health.on(Signal::Excused(self.access), self.io.now());
             }
-        } else if let Some(route) = self.selector.current()
-            && now.since(self.sent_at) >= DROPPED_LATE
-        {
-            self.on_missed(route);
-            // Only a failed health check begins the forwarding, or changes the store that does it.
-            let store = self.store(route.contacted);
-            if self.cluster.call_options.config.forwarding
-                && self.cluster.claim_link_check(store, now)
-            {
-                // The health check continues without its future.
-                drop(self.cluster.stores.probe(self.io, store));
+            AfterAttempt::Check(checks) => {
+                let checks = plant!(NoCheckAfterMiss => Checks::default(), else checks);
+                if checks.is_missed {
+                    self.suspect(route);
+                }
+                // The checks continue without their handles.
+                drop(self.start_checks(route, region.start(), checks));
             }
         }
     }
 
-    /// Whether the attempt might have had its response by now, had it not waited for a check.
-    fn has_lost_time_to_check(&self) -> bool {
-        let waited = Duration::from_millis(self.check_wait_ms.into());
-        self.is_at_suspect
-            && self.sends == 1
-            && self.io.now().since(self.sent_at) < waited * LOST_TIME_FACTOR
-    }
-
-    /// Lets the next request go to the leader at once. Otherwise the checks themselves could make
-    /// all calls with a tight limit fail, and no response would ever end the suspicion.
-    fn end_suspicion(&self) {
-        let now = self.io.now();
-        let health = self.selector.region().leader_store().health();
-        health.on(Signal::Served(self.access, now), now);
-    }
-
-    /// Starts the checks of a route on which a response has not come in time.
-    fn on_missed(&self, route: AttemptRoute) {
-        if route.needs_leader {
-            self.suspect_leader(self.store(route.index));
+    /// Repeats the checks of a stalled attempt until it has a better route. Returns the address at
+    /// which the attempt waits; `None` if the driver is closed, which fails the request.
+    async fn find_better_route(&self, request: &OpenRequest, key: &Key) -> Option<Arc<str>> {
+        let mut route = self.selector.current()?;
+        let store = self.store(route.contacted);
+        let address = store.meta().address.clone();
+        // A later response of the store ends the suspicion, which this attempt must not renew.
+        let mut is_miss_recorded = false;
+        loop {
+            let facts = RouteFacts {
+                has_new_address: store.meta().address != address,
+                has_new_leader: self.has_new_leader(route, key),
+                ..self.facts(route, request.is_connecting())
+            };
+            let step = self.when_overdue.next_step(facts);
+            let checks = match step {
+                StallStep::Wait(time) => {
+                    sleep(self.io, time, Why::Response).await.ok()?;
+                    continue;
+                }
+                StallStep::Check(checks) | StallStep::Leave(checks) => checks,
+            };
+            if checks.is_missed && !std::mem::replace(&mut is_miss_recorded, true) {
+                self.suspect(route);
+            }
+            let started = self.start_checks(route, key, checks);
+            if let StallStep::Leave(_) = step {
+                self.leave_replaced_region(key);
+                return Some(address);
+            }
+            if self.wait_for_checks(started).await.ok()? {
+                // Even the leader that has failed this request is a better route now.
+                route.known_leader = route.index;
+            }
         }
-        if self.acts_on_read_test(route) {
-            // The test continues without its future.
-            drop(self.test_reads(route));
+    }
+
+    /// The facts about the last attempt, apart from the changes of its route.
+    fn facts(&self, route: AttemptRoute, is_unsent: bool) -> RouteFacts {
+        let has_waited_for_check = self.is_at_suspect && self.sends == 1;
+        let check_wait = Duration::from_millis(self.check_wait_ms.into());
+        RouteFacts {
+            waited: self.io.now().since(self.sent_at),
+            lost_to_check: check_wait * u32::from(has_waited_for_check),
+            is_unsent,
+            is_at_suspect: self.is_at_suspect,
+            needs_leader: route.needs_leader(),
+            is_guess: route.index != route.known_leader,
+            may_use_replicas: route.has_alternatives || !self.selector.is_for_leader(),
+            may_forward: self.cluster.call_options.config.forwarding,
+            is_out_of_service: self.store(route.index).health().is_out_of_service(),
+            has_alternative: self.has_alternative(route),
+            ..RouteFacts::default()
         }
     }
 
-    fn suspect_leader(&self, store: &Arc<StoreEntry>) {
-        plant!(NoCheckAfterMiss => return);
+    fn suspect(&self, route: AttemptRoute) {
         let missed = Signal::Missed(self.access, self.sent_at);
-        self.cluster.stores.observe(self.io, store, missed);
-        self.cluster
-            .check_leader(self.io, self.selector.region(), store);
+        let stores = &self.cluster.stores;
+        stores.observe(self.io, self.store(route.index), missed);
     }
 
-    /// Whether this read, or the next one with its options, could avoid an unresponsive store.
-    fn acts_on_read_test(&self, route: AttemptRoute) -> bool {
-        route.has_alternatives || !self.selector.is_for_leader()
+    fn start_checks(&self, route: AttemptRoute, key: &Key, checks: Checks) -> StartedChecks {
+        let stores = &self.cluster.stores;
+        let contacted = self.store(route.contacted);
+        if checks.link && stores.is_check_due(contacted, self.io.now()) {
+            drop(stores.probe(self.io, contacted));
+        }
+        let leader = (checks.leader).then(|| self.check_leader(route, key, checks.is_missed));
+        StartedChecks {
+            leader: leader.flatten(),
+            reads: checks.reads.then(|| self.test_reads(route)).flatten(),
+            address: (checks.address).then(|| stores.check_address(self.io, contacted)),
+        }
+    }
+
+    /// Waits for the check of the leader or the test of the reads, and briefly for the check of the
+    /// address. Returns whether a check has found that another store leads.
+    async fn wait_for_checks(&self, checks: StartedChecks) -> Result<bool> {
+        let address_end = Some(self.io.now() + BRIEF_PD_TIMEOUT);
+        let address = OptionFuture::from(checks.address);
+        let address = until(self.io, address_end, Why::Response, address);
+        let leader = pin!(self.wait_for_leader_check(checks.leader));
+        let reads = pin!(async {
+            let Some(test) = checks.reads else {
+                return std::future::pending().await;
+            };
+            test.await;
+            // A closed driver ends each test at once. The sleep then fails, which stops the
+            // caller's loop.
+            sleep(self.io, Duration::from_millis(1), Why::Response).await?;
+            Ok(false)
+        });
+        let (ended, _) = join(select(leader, reads), address).await;
+        ended.factor_first().0
+    }
+
+    /// Waits for a check of the leader for at most a round, or for half a round if there is none.
+    /// Returns whether the check has found that another store leads.
+    async fn wait_for_leader_check(&self, check: Option<RequestedCheck>) -> Result<bool> {
+        let Some(check) = check else {
+            sleep(self.io, CHECK_INTERVAL / 2, Why::Response).await?;
+            return Ok(false);
+        };
+        let end = Some(self.io.now() + CHECK_INTERVAL);
+        match until(self.io, end, Why::Response, check.has_found_leader()).await {
+            Err(Error::DeadlineExceeded(_)) => Ok(false),
+            ended => ended,
+        }
+    }
+
+    fn check_leader(
+        &self,
+        route: AttemptRoute,
+        key: &Key,
+        is_missed: bool,
+    ) -> Option<RequestedCheck> {
+        let stalled = StalledRoute {
+            region: self.current_region(key),
+            suspect: self.store(route.index),
+            known_leader: self.store(route.known_leader).id(),
+            is_missed,
+        };
+        self.cluster.check_leader(self.io, stalled)
     }
 
     /// Tests whether the store serves a trivial read within the time that this attempt has waited.
@@ -322,6 +386,12 @@ impl Attempts<'_> {
         let test = ReadTest {
             region: self.selector.region().clone(),
             index: route.index,
+            kind: ReadKind {
+                // A store refuses a stale read of version 0.
+                version: self.read_version.max(1),
+                replica_read: route.replica_read,
+                stale_read: route.stale_read,
+            },
             limit: waited
                 .max(health.fastest_read() * 2)
                 .clamp(DROPPED_LATE, ReadTest::LIMIT_MAX),
@@ -329,127 +399,24 @@ impl Attempts<'_> {
         Some(self.cluster.stores.test_reads(self.io, test))
     }
 
-    /// Repeats the checks of a stalled attempt until it has a better route. Returns the address at
-    /// which the attempt waits; `None` if the driver is closed, which fails the request.
-    async fn find_better_route(&self, request: &ReplySlot) -> Option<Arc<str>> {
-        let route = self.selector.current()?;
-        let store = self.store(route.contacted);
-        let address = store.meta().address.clone();
-        let mut is_miss_recorded = false;
-        loop {
-            let now = self.io.now();
-            let is_unsent = request.is_connecting();
-            let expected_by = self.sent_at + self.usual_time(is_unsent);
-            let is_delayed = now >= expected_by;
-            if !is_delayed && !self.is_at_suspect {
-                sleep(self.io, expected_by.since(now), Why::Response)
-                    .await
-                    .ok()?;
-                continue;
-            }
-
-            let health = self.store(route.index).health();
-            // The delay of a scan alone is no sign of a fault: it may be expensive.
-            let is_unusual = is_unsent
-                || self.when_overdue != WhenOverdue::LeavesUnresponsive
-                || health.is_out_of_service();
-            let is_miss = is_delayed && is_unusual;
-            if is_miss && route.needs_leader && !is_miss_recorded {
-                is_miss_recorded = true;
-                health.on(Signal::Missed(self.access, self.sent_at), now);
-            }
-
-            let facts = RouteFacts {
-                is_unsent,
-                is_outdated: store.meta().address != address
-                    || (route.needs_leader && self.has_new_leader(route)),
-                is_out_of_service: health.is_out_of_service(),
-                has_alternative: is_delayed && self.has_alternative(route),
-            };
-            if self.when_overdue.has_better_route(facts) {
-                self.leave_replaced_region();
-                return Some(address);
-            }
-
-            let address_check = async {
-                if is_unsent {
-                    self.check_address(store, now).await;
-                }
-            };
-            let (checked, ()) = join(self.next_check(route, is_delayed), address_check).await;
-            checked.ok()?;
-        }
-    }
-
-    /// Reloads the address of a store that does not accept a connection. The address of a deleted
-    /// pod drops packets, so no error would show that it has changed.
-    async fn check_address(&self, store: &Arc<StoreEntry>, now: Instant) {
-        if self.cluster.claim_link_check(store, now) {
-            let resolved = self.cluster.stores.resolve(self.io, vec![store.id()]);
-            let deadline = Some(now + BRIEF_PD_TIMEOUT);
-            let _ = until(self.io, deadline, Why::Response, resolved).await;
-        }
-    }
-
-    /// The time within which a healthy store accepts the connection, or responds.
-    fn usual_time(&self, is_unsent: bool) -> Duration {
-        if is_unsent {
-            return CONNECT_TIME;
-        }
-        match self.when_overdue {
-            // This is longer than the time for which a store lets a request wait for a lock.
-            WhenOverdue::FollowsLeaderAfterWait => OVERDUE,
-            WhenOverdue::LeavesUnresponsive => SCAN_TIME,
-            WhenOverdue::Stays | WhenOverdue::FollowsLeader => OVERDUE_AFTER,
-        }
-    }
-
-    /// Starts the checks that could give the attempt a better route, and waits for one of them.
-    /// `is_delayed` says whether the attempt has exceeded its [usual time](Self::usual_time).
-    async fn next_check(&self, route: AttemptRoute, is_delayed: bool) -> Result<()> {
-        // Other requests do not act on the result, and a test would only add load.
-        let needs_test = self.acts_on_read_test(route)
-            || (self.when_overdue == WhenOverdue::LeavesUnresponsive && self.has_new_leader(route));
-        let test = if is_delayed && needs_test {
-            self.test_reads(route)
-        } else {
-            None
-        };
-        let leader_check = self.next_leader_check(route);
-        let Some(test) = test else {
-            return leader_check.await;
-        };
-        match select(pin!(leader_check), test).await {
-            Either::Left((checked, _)) => checked,
-            // A closed driver ends each test at once. The sleep then fails, which stops the
-            // caller's loop.
-            Either::Right(_) => sleep(self.io, Duration::from_millis(1), Why::Response).await,
-        }
-    }
-
-    /// Waits for the next check of the leader, or for half a round if there is none.
-    async fn next_leader_check(&self, route: AttemptRoute) -> Result<()> {
-        let region = self.selector.region();
-        if route.needs_leader
-            && let Some(check) = self
-                .cluster
-                .check_leader(self.io, region, self.store(route.index))
-        {
-            check.ended().await;
-            return Ok(());
-        }
-        sleep(self.io, ROUND_INTERVAL / 2, Why::Response).await
-    }
-
     fn store(&self, index: usize) -> &Arc<StoreEntry> {
         &self.selector.region().peers()[index].store
     }
 
-    /// Whether the cache has a leader that was unknown when the attempt was selected.
-    fn has_new_leader(&self, route: AttemptRoute) -> bool {
+    /// The cached region of a key of the request, which may have replaced the request's region.
+    fn current_region(&self, key: &Key) -> Arc<CachedRegion> {
+        let cached = self.cluster.regions.cached(key);
+        cached.unwrap_or_else(|| self.selector.region().clone())
+    }
+
+    /// Whether the attempt needs the leader, and the cache has one that was unknown when the attempt
+    /// was selected.
+    fn has_new_leader(&self, route: AttemptRoute, key: &Key) -> bool {
         let former_stores = [route.index, route.known_leader].map(|index| self.store(index).id());
-        let current = self.cluster.regions.current(self.selector.region());
-        current.has_leader() && !former_stores.contains(&current.leader_store().id())
+        let current = self.current_region(key);
+        route.needs_leader()
+            && current.has_leader()
+            && !former_stores.contains(&current.leader_store().id())
     }
 
     fn has_alternative(&self, route: AttemptRoute) -> bool {
@@ -468,9 +435,9 @@ impl Attempts<'_> {
 
     /// Makes the request locate its region again if the region was replaced in the cache, since
     /// only the replacement has the new leader.
-    fn leave_replaced_region(&self) {
+    fn leave_replaced_region(&self, key: &Key) {
         let region = self.selector.region();
-        if !Arc::ptr_eq(&self.cluster.regions.current(region), region) {
+        if !Arc::ptr_eq(&self.current_region(key), region) {
             region.invalidate(InvalidReason::Other, self.io.now());
         }
     }

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either, select};
 
-use super::reroute::LastAttempt;
+use super::leaving::LastAttempt;
 use super::{AttemptFailure, Attempts, check_response};
 use crate::base::{Error, Key, Result, TransportError, boxed};
 use crate::call::Call;
@@ -160,14 +160,14 @@ impl Attempts<'_> {
         let mut options = self.options.clone();
         options.is_retry = true;
         let original = self.selector.region();
-        let keys = self.keys_without_prefix(&command);
+        let keys = keys_of(&command).into_iter();
+        let keys = Vec::from_iter(keys.map(|key| self.without_prefix(key)));
         let can_serve = |region: &CachedRegion| {
             let is_same = region.id() == original.id() && region.range() == original.range();
             is_same || (!keys.is_empty() && keys.iter().all(|key| region.contains(key)))
         };
-        // The application may have chosen a region that does not hold the keys.
-        let key = keys.first().filter(|key| original.contains(key));
-        let lookup = LookupKey::At(key.unwrap_or(original.start()));
+        let key = self.key_in_region(Some(&command));
+        let lookup = LookupKey::At(&key);
 
         loop {
             let region = self.cluster.regions.locate(call, lookup).await?;
@@ -194,12 +194,21 @@ impl Attempts<'_> {
         }
     }
 
-    /// As [`keys_of`], in the form that the region cache uses.
-    fn keys_without_prefix(&self, command: &Command) -> Vec<Key> {
+    /// A key by which the request finds its part of the region after a split.
+    pub(super) fn key_in_region(&self, command: Option<&Command>) -> Key {
+        let first = command.and_then(first_key_of);
+        // The application may have chosen a region that does not hold the keys.
+        let region = self.selector.region();
+        let key = first.map(|key| self.without_prefix(key));
+        key.filter(|key| region.contains(key))
+            .unwrap_or_else(|| region.start().clone())
+    }
+
+    /// A key of the request in the form that the region cache uses.
+    fn without_prefix(&self, key: &Bytes) -> Key {
         let codec = self.cluster.regions.codec();
         let prefix_len = codec.prefix().map_or(0, |prefix| prefix.len());
-        let strip = |key: &Bytes| key.slice(prefix_len.min(key.len())..).into();
-        keys_of(command).into_iter().map(strip).collect()
+        key.slice(prefix_len.min(key.len())..).into()
     }
 }
 
@@ -208,6 +217,22 @@ fn is_prewrite_with_errors(outcome: &Result<SendOutcome<Response>>) -> bool {
     match outcome {
         Ok(SendOutcome::Response(Response::Prewrite(response))) => !response.errors.is_empty(),
         _ => false,
+    }
+}
+
+/// The lowest key of a scan, or the first key of another request that may be resent.
+fn first_key_of(command: &Command) -> Option<&Bytes> {
+    match command {
+        Command::Scan(scan) if scan.reverse => Some(&scan.end_key),
+        Command::Scan(scan) => Some(&scan.start_key),
+        Command::RawScan(scan) if scan.reverse => Some(&scan.end_key),
+        Command::RawScan(scan) => Some(&scan.start_key),
+        Command::BatchGet(get) => get.keys.first(),
+        Command::RawBatchGet(get) => get.keys.first(),
+        Command::RawGetKeyTtl(get) => Some(&get.key),
+        Command::Flush(flush) => flush.mutations.first().map(|it| &it.key),
+        Command::Coprocessor(request) => request.ranges.first().map(|it| &it.start),
+        _ => keys_of(command).first().copied(),
     }
 }
 

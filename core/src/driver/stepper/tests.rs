@@ -12,7 +12,6 @@ use super::table::CANCELLED_MAX;
 use super::*;
 use crate::base::{OnDrop, TransportError, Why};
 use crate::driver::perform::{OVERDUE_AFTER, OpenRequest, Reroute};
-use crate::driver::responder::ReplySlot;
 use crate::driver::{Endpoint, HttpCall, Io, RequestStream, Rpc, TsoRequest};
 use crate::wire::{Command, HttpRequest, Response};
 
@@ -508,7 +507,12 @@ impl Reroute for BetterRoute {
         Instant::ZERO + OVERDUE_AFTER
     }
 
-    fn search<'a>(&'a self, _: &'a Io<'_>, _: Arc<ReplySlot>) -> BoxFuture<'a, Arc<str>> {
+    fn search<'a>(
+        &'a self,
+        _: &'a Io<'_>,
+        _: OpenRequest,
+        _: Option<&Command>,
+    ) -> BoxFuture<'a, Arc<str>> {
         async { "s1".into() }.boxed()
     }
 

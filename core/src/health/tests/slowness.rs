@@ -47,6 +47,16 @@ fn a_store_is_slow_if_its_latency_is_far_above_the_median() {
 }
 
 #[test]
+fn a_store_is_slow_only_if_most_of_its_reads_are() {
+    for (delayed, is_slow) in [(1, false), (10, false), (11, true)] {
+        let stores = [StoreHealth::default(), StoreHealth::default()];
+        stores[1].on_read_served(Duration::from_millis(2));
+        (0..delayed).for_each(|_| stores[1].on_read(Duration::from_secs(1)));
+        assert_eq!(round(&stores, &[2, 2], NOW), [false, is_slow], "{delayed}");
+    }
+}
+
+#[test]
 fn a_single_store_is_compared_with_its_own_earlier_latency() {
     let stores = [StoreHealth::default()];
     assert_eq!(round(&stores, &[20], NOW), [false]);

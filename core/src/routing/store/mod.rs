@@ -16,7 +16,7 @@ use tikv_proto::metapb;
 
 use crate::base::{Counted, Error, Feature, Gauge, Instant, Mutex, Result, RwLock, TransportError};
 use crate::driver::Endpoint;
-use crate::health::{AvoidReason, DueProbe, Liveness, Signal, StoreHealth};
+use crate::health::{AvoidReason, Liveness, Signal, StoreHealth};
 use crate::plant;
 use crate::task::ByteLimit;
 use crate::wire::support::{AtomicMissing, Missing, has_safe_latest_reads, unsupported};
@@ -237,8 +237,8 @@ impl StoreEntry {
     }
 
     /// Records the start of a probe, if the store is [watched](Self::watched_since) and had no
-    /// probe within `gap`.
-    pub(crate) fn claim_probe(&self, now: Instant, gap: Duration) -> Option<DueProbe> {
+    /// probe within `gap`. Returns the time since the previous probe.
+    pub(crate) fn claim_probe(&self, now: Instant, gap: Duration) -> Option<Duration> {
         plant!(LostStoreUnwatched => None);
         let probe = self.health.claim_probe(now, gap)?;
         if self.is_removed() {

@@ -193,11 +193,11 @@ fn probes_report_the_start_and_the_end_of_an_outage_once() {
 fn an_unreachable_store_is_probed_once_per_interval() {
     let store = StoreEntry::new(1);
     let gap = Duration::from_secs(1);
-    let claim = |at| Some(store.claim_probe(at, gap)?.number);
+    let claim = |at| store.claim_probe(at, gap);
     assert_eq!(claim(NOW + gap), None);
     store.on_probed(Liveness::Unreachable, NOW);
     let claims = [NOW, NOW + gap, NOW + gap, NOW + 2 * gap].map(claim);
-    assert_eq!(claims, [None, Some(1), None, Some(2)]);
+    assert_eq!(claims, [None, Some(gap), None, Some(gap)]);
 }
 
 #[test]

@@ -16,18 +16,7 @@ pub(super) fn is_paged(command: &Command) -> bool {
 
 /// The version that a request reads, unless it is the latest.
 pub(super) fn version_of(command: &Command) -> Option<Timestamp> {
-    let version = match command {
-        Command::Coprocessor(request) | Command::CoprocessorStream(request) => request.start_ts,
-        Command::BatchCoprocessor(request) => request.start_ts,
-        Command::EstablishMppConnection(request) => {
-            request.sender_meta.as_ref().map_or(0, |task| task.start_ts)
-        }
-        Command::Get(request) => request.version,
-        Command::BatchGet(request) => request.version,
-        Command::Scan(request) => request.version,
-        _ => 0,
-    };
-    let version = Timestamp::from_u64(version);
+    let version = Timestamp::from_u64(command.read_version());
     (!version.is_zero() && version != Timestamp::MAX).then_some(version)
 }
 

@@ -80,6 +80,21 @@ impl Command {
         real_timestamps.max().map(|ts| Timestamp::from_u64(*ts))
     }
 
+    /// The version that a request reads; zero if it names none.
+    pub(crate) fn read_version(&self) -> u64 {
+        match self {
+            Command::Coprocessor(request) | Command::CoprocessorStream(request) => request.start_ts,
+            Command::BatchCoprocessor(request) => request.start_ts,
+            Command::EstablishMppConnection(request) => {
+                request.sender_meta.as_ref().map_or(0, |task| task.start_ts)
+            }
+            Command::Get(request) => request.version,
+            Command::BatchGet(request) => request.version,
+            Command::Scan(request) => request.version,
+            _ => 0,
+        }
+    }
+
     /// Whether this is a scan or a batch get of more than one row.
     ///
     /// A transport that limits the size of responses does so only for these, since the caller could
