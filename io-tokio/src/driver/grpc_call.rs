@@ -57,7 +57,7 @@ impl UnarySender {
         if let UnarySender::Channel(channel) = self
             && response.suggests_wrong_store(store)
         {
-            channel.reconnect();
+            channel.leave_wrong_store();
         }
         Ok(Received::new(Payload::Decoded(response), encoded.queued))
     }
@@ -91,7 +91,7 @@ impl StreamHandler {
         if let Some(channel) = channel_to_check
             && response.suggests_wrong_store(self.store)
         {
-            channel.reconnect();
+            channel.leave_wrong_store();
         }
         Ok(response)
     }

@@ -10,12 +10,13 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use http::{HeaderMap, Uri};
 use tikv_core::driver::{Endpoint, TransportError};
-use tokio::time::timeout;
+use tikv_core::plant;
+use tokio::time::{Instant, timeout};
 use tonic::client::Grpc;
 use tonic::metadata::MetadataMap;
 
 use super::connect_error::{ConnectFailure, ConnectStage};
-use super::connection::Connection;
+use super::connection::{Connection, WeakConnection};
 use crate::config::{Config, GrpcConfig};
 use crate::net::address::{Address, AddressMap};
 use crate::net::connector::{BoxStream, Connector, Target};
@@ -44,6 +45,8 @@ pub(crate) struct Dialer {
     address_map: AddressMap,
     tcp: Tcp,
     paths: Mutex<BTreeMap<Arc<str>, Arc<NetworkPath>>>,
+    /// The HTTP/2 connections by their address. Some may have closed.
+    connections: Mutex<BTreeMap<Arc<str>, Vec<WeakConnection>>>,
     has_connected: AtomicBool,
 }
 
@@ -63,6 +66,7 @@ impl Dialer {
             tls: config.tls.clone(),
             connector: config.connector.clone(),
             paths: Mutex::default(),
+            connections: Mutex::default(),
             has_connected: AtomicBool::new(false),
         })
     }
@@ -76,6 +80,22 @@ impl Dialer {
             .entry(address.clone())
             .or_default()
             .clone()
+    }
+
+    /// The open connections to an address whose streams have this flow-control window.
+    pub(crate) fn open_connections(&self, address: &str, window_bytes: u32) -> Vec<Connection> {
+        plant!(IgnoreOpenConnections => Vec::new());
+        let known = lock(&self.connections).get(address).cloned();
+        let open = known.iter().flatten().filter_map(WeakConnection::upgrade);
+        open.filter(|it| !it.is_closed() && it.window_bytes() == window_bytes)
+            .collect()
+    }
+
+    fn on_connected(&self, address: &Arc<str>, connection: &Connection) {
+        let mut connections = lock(&self.connections);
+        let known = connections.entry(address.clone()).or_default();
+        known.retain(WeakConnection::exists);
+        known.push(connection.downgrade());
     }
 
     /// The error of a request whose deadline has passed. If a slow DNS lookup has kept the request
@@ -116,11 +136,14 @@ impl Dialer {
         let mut attempts = FuturesUnordered::new();
         loop {
             if attempts.len() < ATTEMPTS_MAX {
-                let start = |stream, origin| {
+                let began = Instant::now();
+                let path = path.clone();
+                let start = move |stream, origin| {
                     Connection::handshake(
                         stream,
                         origin,
-                        path.clone(),
+                        path,
+                        began,
                         window_bytes,
                         &self.config,
                         tasks,
@@ -129,7 +152,7 @@ impl Dialer {
                 attempts.push(self.attempt(address, HttpVersion::Two, start));
             }
             if let Ok(Some(result)) = timeout(ATTEMPT_INTERVAL, attempts.next()).await {
-                return result;
+                return result.inspect(|connection| self.on_connected(address, connection));
             }
             // No attempt has ended in time, so the next one begins at another IP address.
             path.skip_address();

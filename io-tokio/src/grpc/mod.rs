@@ -2,6 +2,7 @@
 //!
 //! Tests: `cargo test --workspace --lib --test over_grpc -- grpc:: network:: timestamps::`
 
+mod borrowing;
 pub(crate) mod connect;
 mod connect_error;
 pub(crate) mod connection;

@@ -1,7 +1,12 @@
 //! The connection to one address for requests that BatchCommands does not carry: those to PD and
 //! TiFlash, a few to TiKV, and those with a streaming response. The timestamp stream opens on it,
 //! too.
+//!
+//! New connections can fail while open ones work, as when DNS is down. So a channel that can't
+//! connect [borrows](super::borrowing) a connection to the same address, which may be the one that
+//! it is replacing.
 
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -12,7 +17,7 @@ use futures_util::FutureExt;
 use futures_util::future::Shared;
 use http::uri::PathAndQuery;
 use tikv_core::driver::{Endpoint, TransportError};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout_at};
 use tonic::client::Grpc;
 use tonic::metadata::MetadataValue;
@@ -21,7 +26,7 @@ use tonic::{Response, Status, Streaming};
 use super::connect::{Dialer, RECONNECT_INTERVAL};
 use super::connection::Connection;
 use super::raw_codec::RawCodec;
-use super::read_limit;
+use super::{borrowing, read_limit};
 use crate::net::status;
 use crate::runtime::sync::lock;
 use crate::runtime::tasks::{Tasks, catch_panic};
@@ -52,6 +57,8 @@ pub(crate) struct UnaryChannel {
 #[derive(Debug, Default)]
 struct UnaryState {
     connection: Option<Connection>,
+    /// The connection that is being replaced. It stays open until the new one works.
+    replaced: Option<Connection>,
     /// The attempt to connect.
     connecting: Option<Shared<Connecting>>,
     /// The time of the last use of the connection.
@@ -73,6 +80,13 @@ struct Reconnect {
 impl UnaryState {
     fn uses(&self, connection: &Connection) -> bool {
         self.connection.as_ref().is_some_and(|it| it.is(connection))
+    }
+
+    /// Makes the next request open a new connection.
+    fn begin_replacement(&mut self) {
+        if let Some(connection) = self.connection.take() {
+            self.replaced = (!connection.is_closed()).then_some(connection);
+        }
     }
 }
 
@@ -126,11 +140,18 @@ impl UnaryChannel {
         &self.dialer
     }
 
-    /// Drops the connection, because it may lead to the wrong server. The next request opens a new
+    /// Replaces the connection, because it may lead to the wrong server. The next request opens a new
     /// connection, first to another address of the host. Does nothing shortly after a previous
     /// replacement, because many requests detect a wrong server at the same time.
     pub(crate) fn reconnect(&self) {
         self.reconnect_with_backoff(RECONNECT_INTERVAL);
+    }
+
+    /// As [`reconnect`](Self::reconnect), after another store has responded. Such a connection is of
+    /// no use even if no other can be opened.
+    pub(crate) fn leave_wrong_store(&self) {
+        self.reconnect();
+        lock(&self.state).replaced = None;
     }
 
     /// As [`reconnect`](Self::reconnect), with a growing interval between replacements. While PD
@@ -139,7 +160,7 @@ impl UnaryChannel {
         self.reconnect_with_backoff(PD_RECONNECT_INTERVAL_MAX);
     }
 
-    /// Drops the connection unless the last replacement is too recent. The interval triples up to
+    /// Replaces the connection unless the last replacement is too recent. The interval triples up to
     /// `interval_max`, and is reset after twice that time without a replacement.
     fn reconnect_with_backoff(&self, interval_max: Duration) {
         let now = Instant::now();
@@ -152,9 +173,10 @@ impl UnaryChannel {
             _ => RECONNECT_INTERVAL,
         };
         state.last_reconnect = Some(Reconnect { at: now, interval });
-        if let Some(connection) = state.connection.take() {
+        if let Some(connection) = &state.connection {
             connection.path().skip_address();
         }
+        state.begin_replacement();
     }
 
     /// Waits until the connection is open, at most until the deadline.
@@ -309,7 +331,7 @@ impl UnaryChannel {
                 Some(connection) if !connection.is_closed() && !connection.may_be_lost() => {
                     return Ok(connection.clone());
                 }
-                _ => state.connection = None,
+                _ => state.begin_replacement(),
             }
             let failed_at = state.failed_at;
             let connect = || self.connect(failed_at).shared();
@@ -327,20 +349,22 @@ impl UnaryChannel {
         let this = self.clone();
         let (sender, receiver) = oneshot::channel();
         self.tasks.spawn(async move {
-            if let Some(failed_at) = failed_at {
-                tokio::time::sleep_until(failed_at + CONNECT_BACKOFF).await;
-            }
-            let connected = this
-                .dialer
-                .connect_with_window(&this.address, this.window_bytes, &this.tasks)
-                .await;
-            this.on_connected(&connected);
-            let starts_idle_watch = match &connected {
-                Ok(_) => this.claim_idle_watch(),
-                Err(_) => false,
+            let mut sender = Some(sender);
+            let mut end_wait = |result| {
+                if let Some(sender) = sender.take() {
+                    lock(&this.state).connecting = None;
+                    // The caller may have given up.
+                    let _ = sender.send(result);
+                }
             };
-            // The caller may have given up.
-            let _ = sender.send(connected);
+            let borrow = |connection: Connection| {
+                lock(&this.state).connection = Some(connection.clone());
+                end_wait(Ok(connection));
+            };
+            let connected = this.connect_or_borrow(failed_at, borrow).await;
+            this.on_connected(&connected);
+            end_wait(connected);
+            let starts_idle_watch = this.claim_idle_watch();
             if starts_idle_watch {
                 // The watch may run for a long time, and must not keep the channel alive.
                 let channel = Arc::downgrade(&this);
@@ -355,11 +379,56 @@ impl UnaryChannel {
         .boxed()
     }
 
+    /// Opens a connection. If that fails or takes long, passes `borrow` an open connection that has
+    /// responded. For as long as one may still respond, a failed attempt is repeated.
+    async fn connect_or_borrow(
+        &self,
+        mut failed_at: Option<Instant>,
+        mut borrow: impl FnMut(Connection),
+    ) -> Result<Connection, TransportError> {
+        let dialer = &self.dialer;
+        let open = dialer.open_connections(&self.address, self.window_bytes);
+        let has_failed = Notify::new();
+        let mut is_asking = !open.is_empty();
+        let mut responsive = pin!(borrowing::first_to_respond(dialer, open, &has_failed));
+        let mut last_error = None;
+        loop {
+            let mut attempt = pin!(async move {
+                if let Some(failed_at) = failed_at {
+                    tokio::time::sleep_until(failed_at + CONNECT_BACKOFF).await;
+                }
+                dialer
+                    .connect_with_window(&self.address, self.window_bytes, &self.tasks)
+                    .await
+            });
+            let connected = loop {
+                tokio::select! {
+                    biased;
+                    connected = &mut attempt => break connected,
+                    found = &mut responsive, if is_asking => {
+                        is_asking = false;
+                        found.into_iter().for_each(&mut borrow);
+                        if let Some(error) = last_error.take() {
+                            return Err(error);
+                        }
+                    }
+                }
+            };
+            match connected {
+                Err(error) if is_asking => last_error = Some(error),
+                connected => return connected,
+            }
+            has_failed.notify_one();
+            failed_at = Some(Instant::now());
+        }
+    }
+
     /// Makes the current task the one that closes the connection when it is idle. Returns `false`
-    /// if another task already does that.
+    /// if there is none, or if another task already does that.
     fn claim_idle_watch(&self) -> bool {
-        let was_watched = std::mem::replace(&mut lock(&self.state).is_watched, true);
-        !was_watched
+        let mut state = lock(&self.state);
+        let has_connection = state.connection.is_some() || state.replaced.is_some();
+        has_connection && !std::mem::replace(&mut state.is_watched, true)
     }
 
     /// Closes the connection once it has not been used for `idle_timeout`, and has no open call.
@@ -375,6 +444,7 @@ impl UnaryChannel {
                     None if open_calls > 0 => Instant::now() + idle_timeout.max(CONNECT_BACKOFF),
                     None => {
                         state.connection = None;
+                        state.replaced = None;
                         state.is_watched = false;
                         return;
                     }
@@ -388,9 +458,11 @@ impl UnaryChannel {
 
     fn on_connected(&self, connected: &Result<Connection, TransportError>) {
         let mut state = lock(&self.state);
-        state.connecting = None;
         match connected {
-            Ok(connection) => state.connection = Some(connection.clone()),
+            Ok(connection) => {
+                state.connection = Some(connection.clone());
+                state.replaced = None;
+            }
             Err(_) => state.failed_at = Some(Instant::now()),
         }
     }
@@ -408,7 +480,7 @@ impl UnaryChannel {
     pub(crate) fn discard(&self, connection: &Connection) {
         let mut state = lock(&self.state);
         if state.uses(connection) {
-            state.connection = None;
+            state.begin_replacement();
             // If this IP address has served a call, the next attempt begins there again, because
             // the host's other addresses may not work.
             if !connection.has_served() {

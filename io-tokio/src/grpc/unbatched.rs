@@ -180,7 +180,7 @@ impl UnaryPool {
     /// Makes the next requests open new connections.
     pub(crate) fn reconnect(&self) {
         for LimitedChannel { channel, .. } in &self.channels {
-            channel.reconnect();
+            channel.leave_wrong_store();
         }
     }
 }

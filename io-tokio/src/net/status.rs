@@ -11,7 +11,8 @@ use tikv_core::batch_commands::status_error;
 use tikv_core::driver::TransportError;
 use tonic::{Code, Status};
 
-/// The connection had ended before a request was written to it.
+/// The connection had ended before a request was written to it, or its peer has refused the request
+/// unprocessed.
 #[derive(Debug)]
 pub(crate) struct NotSent;
 

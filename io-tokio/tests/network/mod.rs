@@ -8,6 +8,7 @@ mod feeds;
 mod forgotten;
 mod idle;
 mod kept_values;
+mod no_connects;
 mod options;
 mod overload;
 mod passing_faults;
@@ -18,6 +19,7 @@ mod sick_stores;
 mod silent_addresses;
 mod slow_services;
 mod unbatched;
+mod unprocessed;
 mod watches;
 mod wrong_servers;
 

@@ -476,3 +476,49 @@ async fn calls_with_short_timeouts_succeed_again_once_a_slow_leader_recovers() {
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_has_left_long_ago_does_not_make_its_store_slow() {
+    let stores = Stores::start().await;
+    stores.lead([1], 2);
+    let cluster = stores.cluster.cluster();
+    cluster.fail_next(key(0, "k"), Failure::Delay(secs(4)));
+    stores.client.get(key(0, "k")).await.unwrap();
+
+    // The check has found the other leader.
+    let asked = stores.record("Get");
+    stores.client.get(key(1, "k")).await.unwrap();
+    assert_eq!(*asked.lock().unwrap(), [2]);
+    let events = stores.events.lock().unwrap();
+    assert!(matches!(events[..], [Event::SlowCall { .. }]), "{events:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn distant_followers_are_avoided_if_only_the_leader_is_fast_enough() {
+    let stores = Stores::start().await;
+    let client = stores.client.with_timeout(millis(100));
+    stores.cluster.set_store_latency(2, millis(150));
+    stores.cluster.set_store_latency(3, millis(150));
+    let mut failed = 0;
+    for _ in 0..30 {
+        let snapshot = client.snapshot().await.unwrap();
+        let read = snapshot.with_replica_read(ReplicaRead::Mixed);
+        failed += usize::from(read.get(key(0, "k")).await.is_err());
+        sleep(secs(1)).await;
+    }
+    assert_eq!(failed, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_hook_of_a_served_cluster_sees_region_lookups() {
+    let stores = Stores::start().await;
+    let lookups = Arc::new(Mutex::new(0));
+    let counted = lookups.clone();
+    stores.cluster.cluster().on_request(move |request| {
+        *counted.lock().unwrap() += u32::from(request.command == "BatchScanRegions");
+        None
+    });
+    let client = config_on(&stores.network).connect(stores.cluster.pd_endpoints());
+    client.await.unwrap().get("k").await.unwrap();
+    assert_eq!(*lookups.lock().unwrap(), 1);
+}

@@ -71,6 +71,9 @@ struct PoolState {
     connections: Option<Tasks>,
     /// The earliest time at which [`Pool::reconnect`] replaces the connections again.
     reconnect_from: Instant,
+    /// The unsent requests of the last expiry, sorted. Their replies are delivered outside of the
+    /// lock, so a caller with the same deadline may try to withdraw them before that.
+    expired_unsent: Vec<u64>,
     closed: bool,
 }
 
@@ -156,6 +159,7 @@ impl Pool {
                 wake_at: Instant::FAR_FUTURE,
                 connections: None,
                 reconnect_from: Instant::ZERO,
+                expired_unsent: Vec::new(),
                 closed: false,
             }),
             address,
@@ -217,7 +221,11 @@ impl Pool {
 
     /// Cancels a request if it has not been sent, and returns whether it did.
     pub(crate) fn withdraw(self: &Arc<Self>, ticket: Ticket) -> bool {
-        self.cancel_if(ticket, |mux| mux.is_queued(ticket))
+        let has_expired = || {
+            let expired = &lock(&self.state).expired_unsent;
+            expired.binary_search(&ticket.into()).is_ok()
+        };
+        self.cancel_if(ticket, |mux| mux.is_queued(ticket)) || has_expired()
     }
 
     fn cancel_if(
@@ -418,13 +426,18 @@ impl Pool {
         let follow_ups = {
             let mut state = lock(&self.state);
             state.mux.tick(now);
+            state.expired_unsent = Vec::new();
             for ticket in state.deadlines.scan_expired(now) {
                 let sent_at = state.mux.sent_at(ticket);
                 if let Some(cancelled) = state.mux.cancel(now, ticket) {
                     state.deadlines.remove(cancelled.completion.slot);
+                    if !cancelled.sent {
+                        state.expired_unsent.push(ticket.into());
+                    }
                     expired.push((cancelled, sent_at));
                 }
             }
+            state.expired_unsent.sort_unstable();
             state.take_follow_ups(now)
         };
         self.run_follow_ups(follow_ups);

@@ -12,8 +12,8 @@ mod transport;
 
 use std::error::Error as StdError;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use std::{fmt, io};
@@ -27,6 +27,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tikv_core::plant;
+use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::client::Grpc;
 use tower_service::Service;
@@ -65,6 +66,26 @@ pub(crate) struct Connection {
     shared: Arc<ConnectionShared>,
 }
 
+/// A handle that does not keep its connection open.
+#[derive(Clone, Debug)]
+pub(crate) struct WeakConnection {
+    sender: SendRequest<Body>,
+    shared: Weak<ConnectionShared>,
+}
+
+impl WeakConnection {
+    pub(crate) fn exists(&self) -> bool {
+        self.shared.strong_count() > 0
+    }
+
+    pub(crate) fn upgrade(&self) -> Option<Connection> {
+        Some(Connection {
+            shared: self.shared.upgrade()?,
+            sender: self.sender.clone(),
+        })
+    }
+}
+
 /// An extension of a request, which is set whenever a part of its response arrives.
 #[derive(Clone, Default)]
 pub(crate) struct DataArrived(Arc<AtomicBool>);
@@ -84,6 +105,9 @@ struct ConnectionShared {
     /// The scheme and the authority of all requests.
     origin: Uri,
     path: Arc<NetworkPath>,
+    window_bytes: u32,
+    /// The time that connecting has taken, once the server has responded.
+    connect_time: OnceLock<Duration>,
     calls: Arc<Calls>,
     tasks: Tasks,
 }
@@ -96,11 +120,12 @@ impl Drop for ConnectionShared {
 
 impl Connection {
     /// Starts HTTP/2, and waits for the first frame of the server: a tunnel accepts a connection
-    /// long before it has reached the server.
+    /// long before it has reached the server. The attempt to connect `began` at this time.
     pub(crate) async fn handshake(
         stream: BoxStream,
         origin: Uri,
         path: Arc<NetworkPath>,
+        began: Instant,
         window_bytes: u32,
         config: &GrpcConfig,
         tasks: &Tasks,
@@ -108,6 +133,8 @@ impl Connection {
         let shared = Arc::new(ConnectionShared {
             origin,
             path: path.clone(),
+            window_bytes,
+            connect_time: OnceLock::new(),
             calls: Calls::new(),
             tasks: tasks.child(),
         });
@@ -150,7 +177,23 @@ impl Connection {
             Err(_) => return Err(io::ErrorKind::ConnectionReset.into()),
         }
         let sender = sender.map_err(|error| io::Error::other(&*status::cause(&error)))?;
+        shared.connect_time.get_or_init(|| began.elapsed());
         Ok(Connection { sender, shared })
+    }
+
+    pub(crate) fn downgrade(&self) -> WeakConnection {
+        WeakConnection {
+            sender: self.sender.clone(),
+            shared: Arc::downgrade(&self.shared),
+        }
+    }
+
+    pub(crate) fn window_bytes(&self) -> u32 {
+        self.shared.window_bytes
+    }
+
+    pub(crate) fn connect_time(&self) -> Duration {
+        self.shared.connect_time.get().copied().unwrap_or_default()
     }
 
     /// A client for raw messages of any size.
@@ -233,7 +276,14 @@ impl Service<Request<Body>> for Connection {
                 Ok(response) => response,
                 // hyper returns a request that it has not begun to send.
                 Err(error) if error.message().is_some() => return Err(NotSent.into()),
-                Err(error) => return Err(error.into_error().into()),
+                Err(error) => {
+                    let error = error.into_error();
+                    return Err(if is_unprocessed(&error) {
+                        NotSent.into()
+                    } else {
+                        error.into()
+                    });
+                }
             };
 
             remove_status_details(response.headers_mut());
@@ -298,6 +348,20 @@ impl http_body::Body for ResponseBody {
         }
         Poll::Ready(frame)
     }
+}
+
+/// Whether the peer has promised that it did not process a call (RFC 9113, section 8.7). h2 gives
+/// the error of a `GOAWAY` only to the streams that the frame excludes.
+fn is_unprocessed(error: &hyper::Error) -> bool {
+    let Some(error) = error.source().and_then(|it| it.downcast_ref::<h2::Error>()) else {
+        return false;
+    };
+    let promise = if error.is_go_away() {
+        h2::Reason::NO_ERROR
+    } else {
+        h2::Reason::REFUSED_STREAM
+    };
+    error.is_remote() && error.reason() == Some(promise)
 }
 
 /// Refuses a response whose content type is not gRPC, such as the page of a web server.
