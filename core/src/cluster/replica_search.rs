@@ -20,7 +20,8 @@ use crate::routing::{CachedRegion, Flag, RegionData, RegionVerId};
 use crate::task::sleep;
 
 /// The time for which the regions of a round are collected, in seconds, by the number of rounds
-/// that have found nothing before it.
+/// that have found nothing before it. It grows slowly at first, since a replica that PD is adding
+/// takes a minute or two.
 const INTERVALS: [u64; 6] = [20, 25, 40, 80, 160, 320];
 /// The most regions in a round, which limits the round to 64 requests. Further regions are left out
 /// until they are read while a round has room.
@@ -33,7 +34,7 @@ pub(super) struct ReplicaSearch {
     fruitless: Mutex<FruitlessRounds>,
 }
 
-/// The last rounds, as far as they have found nothing.
+/// The consecutive rounds without a result.
 #[derive(Default)]
 struct FruitlessRounds {
     count: usize,

@@ -48,7 +48,7 @@ pub(crate) struct StoreMonitor {
     /// The requests for single stores in flight, by the id of the store.
     loads: Arc<Loads<u64, Result<()>>>,
     /// The stores whose addresses the next check requests, and the check in flight.
-    pub(super) doubted_addresses: Mutex<BTreeSet<u64>>,
+    pub(super) addresses_to_check: Mutex<BTreeSet<u64>>,
     pub(super) address_checks: Arc<Flights<(), ()>>,
     /// The earliest time of the next request to PD that checks something.
     next_pd_turn: Mutex<Instant>,
@@ -114,7 +114,7 @@ impl StoreMonitor {
             pd,
             call_options,
             renewals: Arc::default(),
-            doubted_addresses: Mutex::default(),
+            addresses_to_check: Mutex::default(),
             address_checks: Arc::default(),
             next_pd_turn: Mutex::default(),
             probes: Arc::default(),

@@ -101,14 +101,14 @@ impl StoreMonitor {
         }
     }
 
-    /// Asks PD whether a store has restarted at another address, and probes it there. All stores in
-    /// doubt share one request. The check continues if the future is dropped.
+    /// Asks PD whether a store has restarted at another address, and probes it there. All such
+    /// stores share one request. The check continues if the future is dropped.
     pub(crate) fn check_address(
         self: &Arc<Self>,
         io: &Io<'_>,
         store: &StoreEntry,
     ) -> BoxFuture<'static, ()> {
-        self.doubted_addresses.lock().insert(store.id());
+        self.addresses_to_check.lock().insert(store.id());
         let stores = self.clone();
         let checks = &self.address_checks;
         let check = checks.join(io, "load_store", (), async move |io| {
@@ -120,9 +120,9 @@ impl StoreMonitor {
     }
 
     async fn reload_addresses(self: &Arc<Self>, io: &Io<'_>) {
-        let ids = Vec::from_iter(std::mem::take(&mut *self.doubted_addresses.lock()));
-        let doubted = Vec::from_iter(ids.iter().map(|id| self.table.get_or_add(*id)));
-        let addresses = Vec::from_iter(doubted.iter().map(|store| store.address()));
+        let ids = Vec::from_iter(std::mem::take(&mut *self.addresses_to_check.lock()));
+        let checked = Vec::from_iter(ids.iter().map(|id| self.table.get_or_add(*id)));
+        let addresses = Vec::from_iter(checked.iter().map(|store| store.address()));
         if ids.len() <= 1 {
             self.resolve(io, ids).await;
         } else {
@@ -130,7 +130,7 @@ impl StoreMonitor {
             // After a failure, the next probes ask again.
             let _ = self.list(&mut call).await;
         }
-        for (store, old_address) in doubted.iter().zip(addresses) {
+        for (store, old_address) in checked.iter().zip(addresses) {
             if store.address() != old_address && store.watched_since().is_some() {
                 drop(self.probe(io, store));
             }

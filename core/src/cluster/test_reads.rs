@@ -33,7 +33,7 @@ const SOURCE: &str = "route_check";
 /// The timeout of a test read, long enough for a slow new leader. A longer time than
 /// `grpc.keepalive_timeout` would delay the replacement of a dead stream, which waits for the
 /// deadlines of its requests.
-const TIMEOUT: Duration = Duration::from_secs(3);
+const TEST_READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// The number of replicas that are queried at first, so that one of them may hang.
 const REPLICAS_QUERIED: usize = 2;
 
@@ -172,7 +172,7 @@ impl StoreMonitor {
         if !responds_within(ReadTest::LIMIT_MAX, LEADER_QUERY).await {
             return false;
         }
-        // The follower is no farther from the leader than by way of this client.
+        // The path through this client bounds the follower's round trip to the leader.
         let round_trips = io.now().since(began) * 2 + to_leader;
         !responds_within(test.limit + round_trips, test.kind).await
     }
@@ -201,7 +201,7 @@ impl StoreMonitor {
             },
             shared: self.call_options.context().clone(),
         };
-        let rpc = Rpc::new(&endpoint, &command, io.now() + TIMEOUT);
+        let rpc = Rpc::new(&endpoint, &command, io.now() + TEST_READ_TIMEOUT);
         let mut call = Call::new(io, &self.call_options, budget::UNLIMITED);
         let mut response = call.send(rpc.with_context(&context)).await.ok()?;
         let error = response.take_region_error().map(RegionError::classify);

@@ -43,7 +43,8 @@ struct PointState {
     parts: SmallVec<[PartState; 16]>,
     /// The attempts that are in flight beside later ones. Their parts count as lost meanwhile.
     open: Vec<Arc<CommitParts>>,
-    /// The last attempt at some parts, if that has stalled. It may have ended since.
+    /// The stalled attempts to which some parts owe the state `Sent`. An entry must go before
+    /// another attempt can give a part that state, which its withdrawal would then undo.
     stalled: Vec<StalledAttempt>,
     forbidden: bool,
     /// Whether no more requests are sent, although earlier ones may commit.
@@ -155,7 +156,7 @@ impl CommitPoint {
     /// Whether an attempt waits for its connection.
     pub(super) fn is_connecting(&self) -> bool {
         let state = self.state.lock();
-        (state.stalled.iter()).any(|attempt| attempt.request.request.is_connecting())
+        (state.stalled.iter()).any(|attempt| attempt.request.is_connecting())
     }
 
     /// Forbids the commit. If necessary, this withdraws an attempt that was not sent yet.
@@ -201,10 +202,7 @@ impl CommitGuard for CommitPoint {
             return false;
         }
         state.commit_ts = parts.commit_ts;
-        if !state.stalled.is_empty() {
-            let is_replaced = |index: &usize| parts.indexes.contains(index);
-            (state.stalled).retain(|it| !it.parts.indexes.iter().any(is_replaced));
-        }
+        state.remove_stalled(parts);
         state.change(parts, |part| match part {
             PartState::Missing => PartState::Sent,
             other => other,
@@ -226,7 +224,9 @@ impl CommitGuard for CommitPoint {
     }
 
     fn on_failure(&self, parts: &CommitParts, may_be_applied: bool) {
-        self.state.lock().change(parts, |part| match part {
+        let mut state = self.state.lock();
+        state.remove_stalled(parts);
+        state.change(parts, |part| match part {
             PartState::Sent if may_be_applied => PartState::Lost,
             PartState::Sent => PartState::Missing,
             other => other,
@@ -245,6 +245,9 @@ impl CommitGuard for CommitPoint {
             return;
         };
         state.open.swap_remove(index);
+        if end == OpenEnd::Used {
+            state.remove_stalled(attempt);
+        }
         state.change(attempt, |part| match (end, part) {
             (OpenEnd::Refused, _) | (_, PartState::NotNeeded) => part,
             (OpenEnd::Used, PartState::Missing) => PartState::Sent,
@@ -265,6 +268,14 @@ impl PointState {
     fn is_incomplete(&self) -> bool {
         plant!(UnansweredIsFailed => true);
         (0..self.parts.len()).any(|part| self.part_state(part) == PartState::Missing)
+    }
+
+    #[inline]
+    fn remove_stalled(&mut self, parts: &CommitParts) {
+        if !self.stalled.is_empty() {
+            let is_meant = |index: &usize| parts.indexes.contains(index);
+            (self.stalled).retain(|it| !it.parts.indexes.iter().any(is_meant));
+        }
     }
 
     /// Withdraws an attempt at parts that no other attempt may have executed. Returns whether it has

@@ -22,7 +22,7 @@ pub(super) trait AwaitedCommit: Send + Sync {
 pub(super) enum ForbidOutcome {
     /// The transaction is not committed, and will not be.
     Forbidden,
-    /// The commit has had no failure, and waits for no connection. It continues for the other
+    /// The commit has had no failure, and can reach its store. It continues for the other
     /// calls, even if it could still be forbidden.
     Healthy,
     /// The transaction may be committed already, at this timestamp if it is not zero.

@@ -121,10 +121,14 @@ impl OpenRequest {
 /// See [`OpenRequest::share`].
 pub(crate) struct SharedRequest {
     driver: Weak<dyn Driver>,
-    pub(crate) request: OpenRequest,
+    request: OpenRequest,
 }
 
 impl SharedRequest {
+    pub(crate) fn is_connecting(&self) -> bool {
+        self.request.is_connecting()
+    }
+
     /// Cancels the request if it is still queued, so that its sender gets no reply. Returns whether
     /// the request was not sent, and never will be.
     pub(crate) fn withdraw(&self) -> bool {

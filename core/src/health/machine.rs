@@ -9,7 +9,8 @@
 //!
 //! The condition on each line of the diagram begins and ends independently of the others, since a
 //! store that passes its health check again may still serve no reads. The state is that of the
-//! lowest line that applies. A slow score or a high latency acts as `Marked`.
+//! lowest line that applies. A slow score or a high latency acts as `Marked`, and
+//! `SuspicionCleared` acts as `Served`.
 //!
 //! | state | requests to the leader | reads that any replica can serve | probe |
 //! |---|---|---|---|
@@ -60,7 +61,7 @@ pub(crate) enum Signal {
     /// A request to a leader, sent at this time, was served.
     Served(AccessKind, Instant),
     /// A request has had too little time to be served, because it has waited for a check.
-    Excused(AccessKind),
+    SuspicionCleared(AccessKind),
     /// The store counts as slow for a short time.
     Marked(AvoidReason),
     /// The store has reported its slow score, from 1 to 100.
@@ -205,7 +206,7 @@ impl HealthMachine {
             Signal::Served(access, sent_at) => {
                 self.missed[access as usize].take_if(|missed| *missed <= sent_at);
             }
-            Signal::Excused(access) => self.missed[access as usize] = None,
+            Signal::SuspicionCleared(access) => self.missed[access as usize] = None,
             Signal::Marked(reason) => self.slowness.mark(reason, now),
             Signal::Score(score) => self.slowness.on_slow_score(score, now),
             Signal::Latency { mean, typical } => self.slowness.on_latency_round(mean, typical, now),

@@ -7,12 +7,14 @@
 //! |---|---|
 //! | `mod` | [`StoreHealth`], which shares the machine between threads |
 //! | `machine` | the states, with their diagram |
+//! | `read_times` | the mean latency of a round |
 //! | `slowness` | the signals that a store is slow |
 //!
 //! Tests: `cargo test --workspace --lib --test client health::`. The book's "A get that stalls" names
 //! those of the checks.
 
 mod machine;
+mod read_times;
 mod slowness;
 #[cfg(test)]
 mod tests;
@@ -21,6 +23,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 use self::machine::HealthMachine;
+use self::read_times::ReadTimes;
 use crate::base::{Error, Instant, Mutex};
 
 pub use machine::Liveness;
@@ -36,21 +39,13 @@ pub(crate) use slowness::{AvoidDescription, AvoidReason};
 pub(crate) struct StoreHealth {
     machine: Mutex<HealthMachine>,
     copy: StateCopy,
-    /// The reads in this round that could have gone to another store: first those near the store's
-    /// best time, and then those far above it.
-    reads: [ReadTimes; 2],
+    /// The reads in this round that could have gone to another store.
+    reads: ReadTimes,
     /// The shortest time in which the store has served such a read, in microseconds; 0 before the
     /// first.
     fastest_us: AtomicU64,
     /// Milliseconds on the driver's clock at which the store last responded to unattended work.
     unattended_ms: AtomicU64,
-}
-
-/// The number and the total duration of some reads.
-#[derive(Debug, Default)]
-struct ReadTimes {
-    count: AtomicU64,
-    total_us: AtomicU64,
 }
 
 /// The parts of the machine's state that requests read without its lock. Written under that lock.
@@ -183,12 +178,8 @@ impl StoreHealth {
     }
 
     /// Records the duration of a read that could have gone to another store.
-    pub(crate) fn on_read(&self, elapsed: Duration) {
-        let us = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
-        let is_long = elapsed >= slowness::threshold_above(self.fastest_read());
-        let reads = &self.reads[usize::from(is_long)];
-        reads.count.fetch_add(1, Ordering::Relaxed);
-        reads.total_us.fetch_add(us, Ordering::Relaxed);
+    pub(crate) fn on_read(&self, elapsed: Duration, ended: Instant) {
+        self.reads.add(elapsed, ended);
     }
 
     /// Records that the store has served a read that could have gone to another store. A race may
@@ -208,18 +199,6 @@ impl StoreHealth {
     pub(crate) fn fastest_read(&self) -> Duration {
         Duration::from_micros(self.fastest_us.load(Ordering::Relaxed))
     }
-
-    /// The mean time of the larger group of this round's reads, if there were enough reads. The mean
-    /// of all would make a store slow for a minute after one short pause. Begins a new round.
-    fn take_mean_latency(&self) -> Option<Duration> {
-        let take = |counter: &AtomicU64| counter.swap(0, Ordering::Relaxed);
-        let [short, long] = self
-            .reads
-            .each_ref()
-            .map(|it| (take(&it.count), take(&it.total_us)));
-        let (count, total_us) = if long.0 > short.0 { long } else { short };
-        (short.0 + long.0 >= READS_MIN).then(|| Duration::from_micros(total_us / count))
-    }
 }
 
 /// Compares the mean read latencies of the stores, marks the slow stores, and resets the read
@@ -227,7 +206,7 @@ impl StoreHealth {
 pub(crate) fn end_latency_round<'a>(stores: impl Iterator<Item = &'a StoreHealth>, now: Instant) {
     let mut means = Vec::new();
     for store in stores {
-        if let Some(mean) = store.take_mean_latency() {
+        if let Some(mean) = store.reads.take_mean() {
             means.push((store, mean));
         }
     }
@@ -237,8 +216,6 @@ pub(crate) fn end_latency_round<'a>(stores: impl Iterator<Item = &'a StoreHealth
     }
 }
 
-/// The fewest reads in a round that give a usable mean.
-const READS_MIN: u64 = 10;
 /// The precision of the time of a store's last response to unattended work.
 const UNATTENDED_PRECISION_MS: u64 = 100;
 const REACHABLE: u8 = Liveness::Reachable as u8;

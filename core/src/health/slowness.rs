@@ -66,11 +66,6 @@ pub(super) fn median(mut means: Vec<Duration>) -> Option<Duration> {
     (means.len() > 1).then(|| means[(means.len() - 1) / 2])
 }
 
-/// The lowest latency that is far above `typical`.
-pub(super) fn threshold_above(typical: Duration) -> Duration {
-    (typical * HIGH_LATENCY_FACTOR).max(typical + HIGH_LATENCY_MARGIN)
-}
-
 /// The signals that a store is slow.
 #[derive(Debug, Default)]
 pub(super) struct SlownessSignals {
@@ -168,9 +163,10 @@ impl SlownessSignals {
         typical: Option<Duration>,
         now: Instant,
     ) {
-        let latency_threshold = typical
-            .or(self.usual_latency)
-            .map_or(HIGH_LATENCY_ABSOLUTE, threshold_above);
+        let latency_threshold = match typical.or(self.usual_latency) {
+            Some(typical) => (typical * HIGH_LATENCY_FACTOR).max(typical + HIGH_LATENCY_MARGIN),
+            None => HIGH_LATENCY_ABSOLUTE,
+        };
         if mean >= latency_threshold.min(HIGH_LATENCY_ABSOLUTE) {
             self.latency_threshold = latency_threshold;
             self.high_latency_until = now + HIGH_LATENCY_MARK;

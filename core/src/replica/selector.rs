@@ -82,7 +82,7 @@ impl Replica {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Choice {
     pub(super) index: usize,
-    /// See [`proxy`](Self::proxy). It is narrow, since it is in the future of every request.
+    /// See [`proxy`](Self::proxy). A `u16` keeps the future of each request small.
     proxy: Option<u16>,
     replica_read: bool,
     stale_read: bool,
@@ -285,12 +285,12 @@ impl<'a> Selector<'a> {
 
     /// Counts the duration of the attempt for the health of its store, if another store could have
     /// served it.
-    pub(crate) fn record_latency(&self, time: Duration) {
+    pub(crate) fn record_latency(&self, time: Duration, ended: Instant) {
         if let Some(target) = self.target
             && self.options.read_type != ReplicaRead::Leader
         {
             let store = &self.region.peers()[target.index].store;
-            store.health().on_read(time);
+            store.health().on_read(time, ended);
         }
     }
 

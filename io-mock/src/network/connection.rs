@@ -107,6 +107,9 @@ impl Connection {
     }
 
     /// Ends all open streams with `RST_STREAM` and an HTTP/2 error code.
+    ///
+    /// `REFUSED_STREAM` (7) promises that a call was not executed, so a client sends it again. This
+    /// method also resets calls that were executed, so use another code to lose a response.
     pub fn reset_streams(&self, code: u32) {
         self.order(|proxy| proxy.reset_streams(code));
     }

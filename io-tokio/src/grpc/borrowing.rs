@@ -21,7 +21,9 @@ use crate::runtime::tasks::catch_panic;
 
 const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
 /// A new connection is late after this time, plus twice the time that the open ones have needed.
-const HEAD_START: Duration = Duration::from_millis(100);
+const BORROW_DELAY: Duration = Duration::from_millis(100);
+/// The longest such time, which leaves a health check half of its default timeout.
+const BORROW_DELAY_MAX: Duration = Duration::from_millis(500);
 
 /// Returns the first of the `open` connections on which the server responds within
 /// `grpc.connect_timeout`. They are asked only once the new connection `has_failed` or is late: it
@@ -32,7 +34,8 @@ pub(super) async fn first_to_respond(
     has_failed: &Notify,
 ) -> Option<Connection> {
     let usual_time = open.iter().map(Connection::connect_time).min()?;
-    let _ = timeout(HEAD_START + usual_time * 2, has_failed.notified()).await;
+    let delay = (BORROW_DELAY + usual_time * 2).min(BORROW_DELAY_MAX);
+    let _ = timeout(delay, has_failed.notified()).await;
     let checks = open.into_iter().map(|it| check(dialer, it));
     let mut checks = FuturesUnordered::from_iter(checks);
     let first = async {

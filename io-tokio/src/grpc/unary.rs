@@ -389,7 +389,7 @@ impl UnaryChannel {
         let dialer = &self.dialer;
         let open = dialer.open_connections(&self.address, self.window_bytes);
         let has_failed = Notify::new();
-        let mut is_asking = !open.is_empty();
+        let mut is_probing = !open.is_empty();
         let mut responsive = pin!(borrowing::first_to_respond(dialer, open, &has_failed));
         let mut last_error = None;
         loop {
@@ -405,8 +405,8 @@ impl UnaryChannel {
                 tokio::select! {
                     biased;
                     connected = &mut attempt => break connected,
-                    found = &mut responsive, if is_asking => {
-                        is_asking = false;
+                    found = &mut responsive, if is_probing => {
+                        is_probing = false;
                         found.into_iter().for_each(&mut borrow);
                         if let Some(error) = last_error.take() {
                             return Err(error);
@@ -415,7 +415,7 @@ impl UnaryChannel {
                 }
             };
             match connected {
-                Err(error) if is_asking => last_error = Some(error),
+                Err(error) if is_probing => last_error = Some(error),
                 connected => return connected,
             }
             has_failed.notify_one();

@@ -164,3 +164,82 @@ async fn a_lost_store_is_found_at_its_new_address_within_a_second() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_borrowed_connection_outlives_its_idle_batch_stream() {
+    let setup = Setup::new().await;
+    let raw = setup.config().connect_raw(&setup.pd).await.unwrap();
+    let raw = raw.with_atomic();
+    raw.get("k").await.unwrap();
+    setup.network.refuse_connects(&setup.store);
+    setup.cluster.set_store_latency(1, secs(2));
+    let end = Instant::now() + setup.config().grpc.idle_timeout + secs(10);
+    while Instant::now() < end {
+        raw.compare_and_swap("k", None::<&str>, "v").await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn puts_of_a_group_are_not_undetermined_at_a_store_that_is_known_to_be_lost() {
+    for timeout_ms in [30, 47, 113] {
+        let setup = Setup::new().await;
+        let link = tikv_mock::network::Link::default().latency(Duration::from_millis(5));
+        setup.network.set_default_link(link);
+        setup.network.refuse_connects(&setup.store);
+        let client = setup.config().connect(&setup.pd).await.unwrap();
+        client.with_timeout(secs(1)).get("k").await.unwrap_err();
+        let client = client.with_timeout(Duration::from_millis(timeout_ms));
+        let client = client.with_group_commit();
+        let put_often = async |caller: u64| {
+            sleep(Duration::from_millis(caller * 7)).await;
+            for number in 0..10 {
+                let put = client.put(format!("k{caller}/{number}"), "v");
+                let error = put.await.unwrap_err();
+                assert!(!error.is_undetermined(), "{timeout_ms}: {error}");
+            }
+        };
+        join_all((0..16).map(put_often)).await;
+    }
+}
+
+/// Both prewrites of an async commit are executed, and their responses are late. One is resent to a
+/// new leader that accepts no connection, and its first response then arrives at any time.
+#[tokio::test(start_paused = true)]
+async fn a_resend_without_a_connection_does_not_make_a_commit_count_as_failed() {
+    let millis = Duration::from_millis;
+    for response_ms in (900..2_500).step_by(100) {
+        let network = Network::new();
+        let builder = GrpcCluster::builder().network(&network).regions(["m"]);
+        let cluster = builder.start().await.unwrap();
+        let stores = Vec::from_iter(cluster.stores().map(|(_, address)| address.to_string()));
+        let regions = cluster.regions();
+        cluster.transfer_leader(regions[0], 1);
+        cluster.transfer_leader(regions[1], 3);
+        // Without a user timeout, so that the connections outlast the commit.
+        let wires = network.clone();
+        let connector = tikv::Connector::new(move |to| wires.connect(to.address(), None));
+        let config = Config::default().with_connector(connector);
+        let client = config.connect(cluster.pd_endpoints());
+        let client = client.await.unwrap().with_timeout(secs(8));
+        tokio::try_join!(client.get("a"), client.get("z")).unwrap();
+        let txn = client.begin().await.unwrap();
+        txn.put("a", "new").await.unwrap();
+        txn.put("z", "new").await.unwrap();
+
+        // An attempt to connect to store 2 fails after 300 ms.
+        let link = tikv_mock::network::Link::default().latency(millis(150));
+        network.set_link(&stores[1], link);
+        network.refuse_connects(&stores[1]);
+        let late = [&stores[0], &stores[2]].map(|store| network.connections(store));
+        late.iter().flatten().for_each(Connection::lose_responses);
+        let faults = async {
+            sleep(millis(100)).await;
+            cluster.transfer_leader(regions[0], 2);
+            cluster.with(|it, now| it.remove_peer(now, regions[0], 3));
+            sleep(millis(response_ms - 100)).await;
+            late[0].iter().for_each(Connection::heal);
+        };
+        let error = tokio::join!(txn.commit(), faults).0.unwrap_err();
+        assert!(error.is_undetermined(), "{response_ms}: {error}");
+    }
+}

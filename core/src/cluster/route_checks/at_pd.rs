@@ -19,7 +19,7 @@ use crate::routing::{CachedRegion, InsertMode, Inserted, RegionVerId};
 use crate::task::join_all;
 
 /// A region in a request to PD, and the store that may no longer lead it.
-struct DoubtedRegion {
+struct RegionToCheck {
     region: Arc<CachedRegion>,
     checks: Arc<StoreChecks>,
 }
@@ -42,8 +42,8 @@ impl Cluster {
         drop(at_pd.join(io, "check_routes", (), async move |io| {
             io.never_report_slow();
             if cluster.stores.wait_for_pd_turn(&io).await.is_ok() {
-                let doubted = cluster.doubted_regions(io.now());
-                cluster.query_pd(&io, doubted).await;
+                let checked = cluster.regions_to_check(io.now());
+                cluster.query_pd(&io, checked).await;
             }
         }));
     }
@@ -51,42 +51,42 @@ impl Cluster {
     /// The sorted, disjoint regions of the next request. Those with a check come first, in turns.
     /// Other regions of the same stores fill the request, so that their leaders are known before a
     /// call needs them.
-    fn doubted_regions(&self, now: Instant) -> Vec<DoubtedRegion> {
+    fn regions_to_check(&self, now: Instant) -> Vec<RegionToCheck> {
         let mut stores = Vec::from_iter(self.route_checks.stores.lock().values().cloned());
         stores.retain(|checks| checks.state.lock().schedule.needs_pd());
-        let mut doubted = Vec::new();
+        let mut checked = Vec::new();
         for checks in &stores {
             let mut state = checks.state.lock();
             let waiting = state.schedule.start_at_pd();
-            doubted.extend(waiting.map(|check| checks.doubt(check.region.clone())));
+            checked.extend(waiting.map(|check| checks.with_region(check.region.clone())));
         }
         let number = self.route_checks.pd_schedule.lock().on_request(now);
-        let first = number.wrapping_mul(PAGE) % doubted.len().max(1);
-        doubted.rotate_left(first);
+        let first = number.wrapping_mul(PAGE) % checked.len().max(1);
+        checked.rotate_left(first);
 
-        let share = PAGE.saturating_sub(doubted.len()) / stores.len().max(1);
+        let share = PAGE.saturating_sub(checked.len()) / stores.len().max(1);
         for checks in &stores {
             let cursor = &mut checks.state.lock().cursor;
             let cache = &self.regions.cache;
             let others = cache.led_by(checks.store.id(), cursor, share, now);
-            doubted.extend(others.into_iter().map(|region| checks.doubt(region)));
+            checked.extend(others.into_iter().map(|region| checks.with_region(region)));
         }
-        doubted.truncate(PAGE);
-        doubted.sort_by(|one, other| one.region.start().cmp(other.region.start()));
-        doubted.dedup_by(|next, kept| kept.region.contains(next.region.start()));
-        doubted
+        checked.truncate(PAGE);
+        checked.sort_by(|one, other| one.region.start().cmp(other.region.start()));
+        checked.dedup_by(|next, kept| kept.region.contains(next.region.start()));
+        checked
     }
 
     /// Queries PD for the leaders of regions. After a failure the cache is unchanged, and a later
     /// round tries again.
-    async fn query_pd(self: &Arc<Self>, io: &Io<'_>, doubted: Vec<DoubtedRegion>) {
-        if doubted.is_empty() || self.pd.is_lost() {
+    async fn query_pd(self: &Arc<Self>, io: &Io<'_>, checked: Vec<RegionToCheck>) {
+        if checked.is_empty() || self.pd.is_lost() {
             return;
         }
         let loader = &self.regions;
         let once = self.call_options.for_one_attempt();
         let mut call = Call::new(io, &once, budget::UNLIMITED);
-        let ranges = Vec::from_iter(doubted.iter().map(|it| it.region.range().clone()));
+        let ranges = Vec::from_iter(checked.iter().map(|it| it.region.range().clone()));
         // The limit is doubled because some of the regions may have split.
         let scanned = self.pd.scan_regions(&mut call, &ranges, 2 * PAGE).await;
 
@@ -95,8 +95,8 @@ impl Cluster {
         for data in found.filter_map(|it| loader.decode(it)) {
             let start = data.range.start();
             let position = ranges.partition_point(|it| it.end().is_some_and(|end| end <= start));
-            let (Some(&leader), Some(DoubtedRegion { region, checks })) =
-                (data.known_leader(), doubted.get(position))
+            let (Some(&leader), Some(RegionToCheck { region, checks })) =
+                (data.known_leader(), checked.get(position))
             else {
                 continue;
             };
@@ -125,7 +125,7 @@ impl Cluster {
         }
         // The checks of the other regions need no query to their replicas any more.
         let hinted = BTreeSet::from_iter(hints.values().flatten().map(|it| it.region.id()));
-        for DoubtedRegion { region, checks } in &doubted {
+        for RegionToCheck { region, checks } in &checked {
             if !hinted.contains(&region.id()) {
                 // Dropping the check wakes its waiters, so the lock is released first.
                 let ended = checks.state.lock().schedule.end_queued(region.id());
@@ -144,9 +144,9 @@ impl Cluster {
 }
 
 impl StoreChecks {
-    fn doubt(self: &Arc<Self>, region: Arc<CachedRegion>) -> DoubtedRegion {
+    fn with_region(self: &Arc<Self>, region: Arc<CachedRegion>) -> RegionToCheck {
         let checks = self.clone();
-        DoubtedRegion { region, checks }
+        RegionToCheck { region, checks }
     }
 
     /// Tests one hint with a read. Each hint that proves right allows two more tests.

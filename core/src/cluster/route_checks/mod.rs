@@ -88,7 +88,7 @@ pub(crate) struct RequestedCheck {
 impl RequestedCheck {
     /// Waits until the check has ended. Returns whether another store leads; the region cache says
     /// which.
-    pub(crate) async fn has_found_leader(&self) -> bool {
+    pub(crate) async fn wait_for_new_leader(&self) -> bool {
         self.completion.wait().await.is_ok()
     }
 }

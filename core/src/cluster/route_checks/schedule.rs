@@ -28,7 +28,7 @@ const CHECKS_MAX: usize = 1_024;
 #[derive(Default)]
 pub(super) struct PdSchedule {
     /// The start of the search, or the last time at which it has found a new leader.
-    fruitless_since: Instant,
+    last_progress_at: Instant,
     requested_at: Instant,
     requests: usize,
 }
@@ -38,14 +38,14 @@ impl PdSchedule {
     /// has found nothing.
     pub(super) fn is_due(&self, now: Instant) -> bool {
         plant!(ChecksFloodPd => true);
-        let fruitless = self.requested_at.since(self.fruitless_since);
+        let fruitless = self.requested_at.since(self.last_progress_at);
         now >= self.requested_at + (fruitless / 16).min(PD_INTERVAL_MAX)
     }
 
     /// Records a request, and returns its number. After a long gap, it begins a new search.
     pub(super) fn on_request(&mut self, now: Instant) -> usize {
         if self.requests == 0 || now.since(self.requested_at) > 2 * PD_INTERVAL_MAX {
-            self.fruitless_since = now;
+            self.last_progress_at = now;
         }
         self.requested_at = now;
         self.requests += 1;
@@ -53,7 +53,7 @@ impl PdSchedule {
     }
 
     pub(super) fn on_moved(&mut self, now: Instant) {
-        self.fruitless_since = now;
+        self.last_progress_at = now;
     }
 }
 

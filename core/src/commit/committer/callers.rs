@@ -14,6 +14,7 @@ use crate::commit::input::token_of;
 use crate::commit::phase::undetermined;
 use crate::commit::shared::{AwaitedCommit, ForbidOutcome, SharedCommit};
 use crate::driver::Io;
+use crate::health::Liveness;
 use crate::task::{Dropped, QueuePermit, until};
 
 /// The wait, after the deadline, for the commit task's error, which names the last failure.
@@ -123,6 +124,14 @@ impl Committer {
         Err(Error::DeadlineExceeded(exceeded.into()))
     }
 
+    /// Whether the store of the primary key is lost, so that the commit is unlikely
+    /// to succeed soon even if it has had no failure yet.
+    fn has_failing_store(&self) -> bool {
+        let primary = self.input.mutations.primary_key();
+        let region = self.input.cluster.regions.cached(&primary);
+        region.is_some_and(|region| region.leader_store().liveness() != Liveness::Reachable)
+    }
+
     /// Adds the token to an undetermined error. Returns other errors unchanged.
     fn with_token(&self, mut error: Error) -> Error {
         if let Error::Undetermined(commit) = &mut error {
@@ -143,7 +152,7 @@ impl AwaitedCommit for Committer {
             .task
             .oldest()
             .is_some_and(|task| task.last_cause.is_none());
-        if is_healthy && !self.point.is_connecting() {
+        if is_healthy && !self.point.is_connecting() && !self.has_failing_store() {
             return ForbidOutcome::Healthy;
         }
         match self.point.forbid() {

@@ -67,17 +67,12 @@ impl Attempts<'_> {
         call: &mut Call<'_>,
         target: &SelectedReplica<'_>,
         command: &Command,
-        mut error: TransportError,
+        error: TransportError,
     ) -> Result<Option<SendOutcome<Response>>> {
-        // The driver has dropped such a request without a reply.
         if let Some((guard, parts)) = &self.options.commits
             && guard.has_withdrawn(parts)
-            && error.may_have_been_sent()
         {
-            error = TransportError::Deadline {
-                address: target.contacted().meta().address.clone(),
-                sent: false,
-            };
+            return Err(self.on_withdrawn(call, target, error));
         }
         let is_rerouted = match self.take_better_route() {
             Some(BetterRoute::BesideOpen(first)) => {
@@ -92,6 +87,29 @@ impl Attempts<'_> {
         self.on_transport_error(call, target, error, is_rerouted)
             .await?;
         Ok(None)
+    }
+
+    /// Ends a request whose commit was forbidden while its attempt was still unsent. Returns the error
+    /// for the caller, who is waiting beyond its deadline.
+    fn on_withdrawn(
+        &mut self,
+        call: &mut Call<'_>,
+        target: &SelectedReplica<'_>,
+        mut error: TransportError,
+    ) -> Error {
+        let store = target.contacted();
+        // The driver has dropped the request without a reply, unless it had just failed.
+        if error.may_have_been_sent() {
+            let address = store.meta().address.clone();
+            error = TransportError::Deadline {
+                address,
+                sent: false,
+            };
+        }
+        self.record_transport_error(call, &error);
+        // The check continues without its future.
+        drop(self.cluster.stores.probe(call.io(), store));
+        call.deadline_exceeded(Why::Response, Some(store.failure(error)))
     }
 
     /// Handles a transport error. Succeeds if the request is to be sent again.

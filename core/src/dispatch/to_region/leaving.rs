@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::cluster::OVERDUE;
+use crate::cluster::{CHECK_INTERVAL, OVERDUE};
 use crate::driver::perform::{DROPPED_LATE, OVERDUE_AFTER};
 use crate::plant;
 use crate::wire::Command;
@@ -12,6 +12,9 @@ use crate::wire::Command;
 const CONNECT_TIME: Duration = Duration::from_millis(200);
 /// The time for which a read of many keys causes no check.
 const SCAN_TIME: Duration = Duration::from_secs(1);
+/// A check is awaited for this multiple of its expected time, plus [`CHECK_WAIT_MARGIN`].
+const CHECK_WAIT_FACTOR: u32 = 10;
+const CHECK_WAIT_MARGIN: Duration = Duration::from_millis(10);
 /// If an attempt ends within this multiple of its wait for a check, the wait counts as the cause
 /// of its timeout or cancellation.
 const LOST_TIME_FACTOR: u32 = 10;
@@ -47,20 +50,20 @@ pub(super) enum LastAttempt {
     Failed,
 }
 
-/// What is known about an attempt and its route.
+/// The state of an attempt and its route.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RouteFacts {
     /// The time since the attempt was sent.
     pub(super) waited: Duration,
     /// The time for which the attempt has waited for a check before it was sent to a suspected store.
-    pub(super) lost_to_check: Duration,
+    pub(super) check_wait: Duration,
     /// The request has had no connection so far.
     pub(super) is_unsent: bool,
     pub(super) is_at_suspect: bool,
     pub(super) needs_leader: bool,
     /// The request has tried a follower, since the cached leader has failed it. It often has little
     /// time left then, so a missing response says nothing about that store.
-    pub(super) is_guess: bool,
+    pub(super) is_follower_fallback: bool,
     /// This read, or the next one with its options, could avoid an unresponsive store.
     pub(super) may_use_replicas: bool,
     pub(super) may_forward: bool,
@@ -86,7 +89,7 @@ pub(super) struct Checks {
     /// that it has changed.
     pub(super) address: bool,
     /// Sends a health check. Only its failure begins the forwarding, or changes the store for that.
-    pub(super) link: bool,
+    pub(super) health: bool,
 }
 
 /// The next step of an attempt that is in flight.
@@ -107,7 +110,15 @@ pub(super) enum AfterAttempt {
     Check(Checks),
     /// Lets the next request go to the leader at once. Otherwise the checks themselves could make
     /// all calls with a tight limit fail, and no response would ever end the suspicion.
-    Excuse,
+    ClearSuspicion,
+}
+
+/// The time for which a request waits for the check of a suspected store before it is sent. The
+/// store may well serve the request. So it waits only for a check that is `expected` to end soon, and
+/// for at most half a round or a quarter of the time that its call has `left`.
+pub(super) fn time_for_check(expected: Duration, left: Duration) -> Option<Duration> {
+    let limit = (CHECK_INTERVAL / 2).min(left / 4);
+    (expected < limit).then(|| limit.min(expected * CHECK_WAIT_FACTOR + CHECK_WAIT_MARGIN))
 }
 
 impl WhenOverdue {
@@ -143,7 +154,10 @@ impl WhenOverdue {
         let may_be_running =
             self == Self::LeavesUnresponsive && !facts.is_unsent && !facts.is_out_of_service;
         let of_store = Checks {
-            is_missed: is_delayed && facts.needs_leader && !facts.is_guess && !may_be_running,
+            is_missed: is_delayed
+                && facts.needs_leader
+                && !facts.is_follower_fallback
+                && !may_be_running,
             reads: is_delayed && facts.may_use_replicas,
             ..Checks::default()
         };
@@ -167,20 +181,20 @@ impl LastAttempt {
     /// not tried all replicas, so the next one would take the same route.
     pub(super) fn consequence(self, facts: RouteFacts) -> AfterAttempt {
         let missed = Checks {
-            is_missed: facts.needs_leader && !facts.is_guess,
+            is_missed: facts.needs_leader && !facts.is_follower_fallback,
             leader: facts.needs_leader,
             ..Checks::default()
         };
         let checks = match self {
             Self::Settled => Checks::default(),
-            Self::AwaitsCheck => return AfterAttempt::Excuse,
-            _ if facts.waited < facts.lost_to_check * LOST_TIME_FACTOR => {
-                return AfterAttempt::Excuse;
+            Self::AwaitsCheck => return AfterAttempt::ClearSuspicion,
+            _ if facts.waited < facts.check_wait * LOST_TIME_FACTOR => {
+                return AfterAttempt::ClearSuspicion;
             }
             Self::InFlight if facts.waited < DROPPED_LATE => Checks::default(),
             Self::InFlight => Checks {
                 reads: facts.may_use_replicas,
-                link: facts.may_forward,
+                health: facts.may_forward,
                 ..missed
             },
             Self::TimedOut => Checks {
@@ -220,15 +234,30 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_request_waits_only_for_a_check_that_ends_soon() {
+        let ms = Duration::from_millis;
+        for (expected, left, wait) in [
+            (1, 9_000, Some(20)),
+            (100, 9_000, Some(250)),
+            (250, 9_000, None),
+            (5, 100, Some(25)),
+            (25, 100, None),
+        ] {
+            let time = time_for_check(ms(expected), ms(left));
+            assert_eq!(time, wait.map(ms), "{expected} {left}");
+        }
+    }
+
     fn facts(waited_ms: u64, words: &str) -> RouteFacts {
         let has = |word| words.split(' ').any(|it| it == word);
         RouteFacts {
             waited: Duration::from_millis(waited_ms),
-            lost_to_check: Duration::from_millis(if has("after-check") { 20 } else { 0 }),
+            check_wait: Duration::from_millis(if has("after-check") { 20 } else { 0 }),
             is_unsent: has("unsent"),
             is_at_suspect: has("suspect"),
             needs_leader: !has("replica"),
-            is_guess: has("guess"),
+            is_follower_fallback: has("fallback"),
             may_use_replicas: has("replica") || has("mixed"),
             may_forward: has("forward"),
             has_new_address: has("new-address"),
@@ -244,7 +273,7 @@ mod tests {
             leader: words.contains("leader"),
             reads: words.contains("reads"),
             address: words.contains("address"),
-            link: words.contains("link"),
+            health: words.contains("health"),
         }
     }
 
@@ -265,7 +294,7 @@ mod tests {
             (get, 0, "suspect new-leader", leave("")),
             (get, 750, "", check("missed leader")),
             (get, 750, "out-of-service", check("missed leader")),
-            (get, 750, "guess", check("leader")),
+            (get, 750, "fallback", check("leader")),
             (get, 750, "new-leader", leave("missed")),
             (get, 750, "new-leader mixed", leave("missed reads")),
             (get, 750, "replica", check("reads")),
@@ -290,16 +319,16 @@ mod tests {
         let check = |words| AfterAttempt::Check(checks(words));
         for (state, waited_ms, words, expected) in [
             (Settled, 900, "after-check", check("")),
-            (AwaitsCheck, 0, "", AfterAttempt::Excuse),
+            (AwaitsCheck, 0, "", AfterAttempt::ClearSuspicion),
             (InFlight, 49, "", check("")),
             (InFlight, 50, "", check("missed leader")),
-            (InFlight, 50, "forward", check("missed leader link")),
+            (InFlight, 50, "forward", check("missed leader health")),
             (InFlight, 50, "replica", check("reads")),
-            (InFlight, 199, "after-check", AfterAttempt::Excuse),
-            (TimedOut, 199, "after-check", AfterAttempt::Excuse),
+            (InFlight, 199, "after-check", AfterAttempt::ClearSuspicion),
+            (TimedOut, 199, "after-check", AfterAttempt::ClearSuspicion),
             (TimedOut, 200, "after-check", check("missed leader")),
             (TimedOut, 10, "unsent", check("missed leader address")),
-            (TimedOut, 10, "guess", check("leader")),
+            (TimedOut, 10, "fallback", check("leader")),
             (TimedOut, 10, "replica forward", check("reads")),
             (Failed, 10, "", check("missed leader")),
             (Failed, 10, "replica", check("")),

@@ -507,8 +507,8 @@ impl<'a> Attempts<'a> {
     #[inline]
     fn end_attempt(&mut self, call: &Call<'_>) {
         self.state = LastAttempt::Failed;
-        self.selector
-            .record_latency(call.latency_since(self.sent_at));
+        let latency = call.latency_since(self.sent_at);
+        self.selector.record_latency(latency, call.ended_at());
     }
 
     /// Records that an attempt is sent now, unless its commit has been forbidden. No step may fail

@@ -14,7 +14,7 @@ use futures_util::future::{BoxFuture, Either, OptionFuture, join, select};
 use tikv_proto::metapb;
 
 use super::Attempts;
-use super::leaving::{AfterAttempt, Checks, LastAttempt, RouteFacts, StallStep, WhenOverdue};
+use super::leaving::{self, AfterAttempt, Checks, LastAttempt, RouteFacts, StallStep, WhenOverdue};
 use crate::base::{BackoffKind, Counted, Error, Instant, Key, Result, Why, boxed};
 use crate::call::Call;
 use crate::cluster::{CHECK_INTERVAL, ReadKind, ReadTest, RequestedCheck, StalledRoute};
@@ -28,9 +28,6 @@ use crate::routing::{CachedRegion, InvalidReason, Liveness, StoreEntry};
 use crate::task::{sleep, until};
 use crate::wire::Command;
 
-/// A check is awaited for this multiple of its expected time, plus [`CHECK_WAIT_MARGIN`].
-const CHECK_WAIT_FACTOR: u32 = 10;
-const CHECK_WAIT_MARGIN: Duration = Duration::from_millis(10);
 /// A store that needs this long only to name another leader is suspected.
 const SLOW_HINT_TIME: Duration = Duration::from_millis(150);
 /// The most attempts of a request that are kept open. A resend can return to the same store, for
@@ -123,9 +120,6 @@ impl Attempts<'_> {
     /// Checks the leader before the first attempt, since its store is suspected. Without the check,
     /// the first request for each region whose leader has moved would go to the old store. It would
     /// fail if its timeout is short, or if it is a raw write, which is not resent.
-    ///
-    /// The store may well serve the request. So this waits only for a check that is likely to end
-    /// soon, and for at most half a round or a quarter of the call's time.
     pub(super) async fn check_before_sending(&mut self, call: &Call<'_>) {
         let region = self.selector.region();
         let will_contact_leader =
@@ -140,11 +134,17 @@ impl Attempts<'_> {
 
         let now = call.now();
         let time_left = call.deadline().map_or(Duration::MAX, |it| it.since(now));
-        let limit = (CHECK_INTERVAL / 2).min(time_left / 4);
-        if let Some(expected) = check.expected_time.filter(|time| *time < limit) {
-            let end = now + limit.min(expected * CHECK_WAIT_FACTOR + CHECK_WAIT_MARGIN);
+        let expected = check.expected_time;
+        if let Some(time) = expected.and_then(|it| leaving::time_for_check(it, time_left)) {
+            let end = now + time;
             self.state = LastAttempt::AwaitsCheck;
-            let _ = until(self.io, Some(end), Why::Response, check.has_found_leader()).await;
+            let _ = until(
+                self.io,
+                Some(end),
+                Why::Response,
+                check.wait_for_new_leader(),
+            )
+            .await;
             self.state = LastAttempt::Settled;
             let waited = call.now().since(now);
             self.check_wait_ms = u8::try_from(waited.as_millis()).unwrap_or(u8::MAX);
@@ -234,9 +234,9 @@ impl Attempts<'_> {
             facts.needs_leader = self.selector.is_for_leader() && !region.is_expired(self.io.now());
         }
         match state.consequence(facts) {
-            AfterAttempt::Excuse => {
+            AfterAttempt::ClearSuspicion => {
                 let health = region.leader_store().health();
-                health.on(Signal::Excused(self.access), self.io.now());
+                health.on(Signal::SuspicionCleared(self.access), self.io.now());
             }
             AfterAttempt::Check(checks) => {
                 let checks = plant!(NoCheckAfterMiss => Checks::default(), else checks);
@@ -292,11 +292,11 @@ impl Attempts<'_> {
         let check_wait = Duration::from_millis(self.check_wait_ms.into());
         RouteFacts {
             waited: self.io.now().since(self.sent_at),
-            lost_to_check: check_wait * u32::from(has_waited_for_check),
+            check_wait: check_wait * u32::from(has_waited_for_check),
             is_unsent,
             is_at_suspect: self.is_at_suspect,
             needs_leader: route.needs_leader(),
-            is_guess: route.index != route.known_leader,
+            is_follower_fallback: route.index != route.known_leader,
             may_use_replicas: route.has_alternatives || !self.selector.is_for_leader(),
             may_forward: self.cluster.call_options.config.forwarding,
             is_out_of_service: self.store(route.index).health().is_out_of_service(),
@@ -314,7 +314,7 @@ impl Attempts<'_> {
     fn start_checks(&self, route: AttemptRoute, key: &Key, checks: Checks) -> StartedChecks {
         let stores = &self.cluster.stores;
         let contacted = self.store(route.contacted);
-        if checks.link && stores.is_check_due(contacted, self.io.now()) {
+        if checks.health && stores.is_check_due(contacted, self.io.now()) {
             drop(stores.probe(self.io, contacted));
         }
         let leader = (checks.leader).then(|| self.check_leader(route, key, checks.is_missed));
@@ -354,7 +354,7 @@ impl Attempts<'_> {
             return Ok(false);
         };
         let end = Some(self.io.now() + CHECK_INTERVAL);
-        match until(self.io, end, Why::Response, check.has_found_leader()).await {
+        match until(self.io, end, Why::Response, check.wait_for_new_leader()).await {
             Err(Error::DeadlineExceeded(_)) => Ok(false),
             ended => ended,
         }

@@ -196,7 +196,7 @@ impl Attempts<'_> {
 
     /// A key by which the request finds its part of the region after a split.
     pub(super) fn key_in_region(&self, command: Option<&Command>) -> Key {
-        let first = command.and_then(first_key_of);
+        let first = command.and_then(|command| command.keys().next());
         // The application may have chosen a region that does not hold the keys.
         let region = self.selector.region();
         let key = first.map(|key| self.without_prefix(key));
@@ -217,22 +217,6 @@ fn is_prewrite_with_errors(outcome: &Result<SendOutcome<Response>>) -> bool {
     match outcome {
         Ok(SendOutcome::Response(Response::Prewrite(response))) => !response.errors.is_empty(),
         _ => false,
-    }
-}
-
-/// The lowest key of a scan, or the first key of another request that may be resent.
-fn first_key_of(command: &Command) -> Option<&Bytes> {
-    match command {
-        Command::Scan(scan) if scan.reverse => Some(&scan.end_key),
-        Command::Scan(scan) => Some(&scan.start_key),
-        Command::RawScan(scan) if scan.reverse => Some(&scan.end_key),
-        Command::RawScan(scan) => Some(&scan.start_key),
-        Command::BatchGet(get) => get.keys.first(),
-        Command::RawBatchGet(get) => get.keys.first(),
-        Command::RawGetKeyTtl(get) => Some(&get.key),
-        Command::Flush(flush) => flush.mutations.first().map(|it| &it.key),
-        Command::Coprocessor(request) => request.ranges.first().map(|it| &it.start),
-        _ => keys_of(command).first().copied(),
     }
 }
 

@@ -13,7 +13,7 @@ fn secs(after: u64) -> Instant {
 fn round(stores: &[StoreHealth], ms: &[u64], now: Instant) -> Vec<bool> {
     for (store, ms) in stores.iter().zip(ms) {
         if *ms > 0 {
-            (0..10).for_each(|_| store.on_read(Duration::from_millis(*ms)));
+            (0..10).for_each(|_| store.on_read(Duration::from_millis(*ms), now));
         }
     }
     end_latency_round(stores.iter(), now);
@@ -42,18 +42,8 @@ fn a_store_is_slow_if_its_latency_is_far_above_the_median() {
     }
     // Too few reads give no mean.
     let stores = [StoreHealth::default(), StoreHealth::default()];
-    stores[1].on_read(Duration::from_secs(20));
+    stores[1].on_read(Duration::from_secs(20), NOW);
     assert_eq!(round(&stores, &[20, 0], NOW), [false, false]);
-}
-
-#[test]
-fn a_store_is_slow_only_if_most_of_its_reads_are() {
-    for (delayed, is_slow) in [(1, false), (10, false), (11, true)] {
-        let stores = [StoreHealth::default(), StoreHealth::default()];
-        stores[1].on_read_served(Duration::from_millis(2));
-        (0..delayed).for_each(|_| stores[1].on_read(Duration::from_secs(1)));
-        assert_eq!(round(&stores, &[2, 2], NOW), [false, is_slow], "{delayed}");
-    }
 }
 
 #[test]

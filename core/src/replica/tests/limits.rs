@@ -120,7 +120,7 @@ fn latency_is_recorded_only_for_reads_that_any_replica_can_serve() {
         let world = World::new(&[request]);
         let mut selector = Selector::new(&world.region, options(&[request]), &RANDOM);
         let store = selector.next(world.now).unwrap().store;
-        (0..100).for_each(|_| selector.record_latency(Duration::from_secs(60)));
+        (0..100).for_each(|_| selector.record_latency(Duration::from_secs(60), world.now));
         crate::health::end_latency_round([store.health()].into_iter(), world.now);
         assert_eq!(store.health().is_slow(world.now), is_slow, "{request}");
     }

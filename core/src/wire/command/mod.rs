@@ -9,6 +9,7 @@ mod decoding;
 mod encoding;
 mod health;
 mod keys;
+mod named_keys;
 mod pd;
 mod policy;
 mod refusals;

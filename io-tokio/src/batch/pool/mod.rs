@@ -501,7 +501,7 @@ impl Pool {
             let connections = lock(&self.state).connections.clone();
             for link in follow_ups.links_to_connect {
                 if let Some(connections) = &connections {
-                    connections.spawn(stream::run(self.clone(), link, connections.clone()));
+                    connections.spawn(stream::run(self.clone(), link));
                 }
             }
         }

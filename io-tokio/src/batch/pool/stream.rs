@@ -20,15 +20,15 @@ use crate::batch::messages::Messages;
 use crate::grpc::connection::Connection;
 use crate::grpc::raw_codec::RawMessage;
 use crate::net::status::{self, StreamEnd};
-use crate::runtime::tasks::{Tasks, catch_panic};
+use crate::runtime::tasks::catch_panic;
 use crate::runtime::writer::StreamGuard;
 use crate::telemetry::pool_event::PoolEvent;
 
 const PATH: &str = "/tikvpb.Tikv/BatchCommands";
 
-/// Runs one connection until it breaks. Its tasks belong to `tasks`.
-pub(crate) async fn run(pool: Arc<Pool>, link: Link, tasks: Tasks) {
-    let error = match catch_panic(run_stream(&pool, link, &tasks)).await {
+/// Runs one connection until it breaks.
+pub(crate) async fn run(pool: Arc<Pool>, link: Link) {
+    let error = match catch_panic(run_stream(&pool, link)).await {
         Ok(Ok(reason)) => reason.into_error(&pool.address),
         Ok(Err(error)) => return pool.on_connect_failed(link, &status::reason(&error)),
         Err(panic) => {
@@ -42,14 +42,11 @@ pub(crate) async fn run(pool: Arc<Pool>, link: Link, tasks: Tasks) {
 }
 
 /// Sends and receives until the stream ends, and returns why it ended. Fails if it can't be opened.
-async fn run_stream(
-    pool: &Arc<Pool>,
-    link: Link,
-    tasks: &Tasks,
-) -> Result<StreamEnd, TransportError> {
+async fn run_stream(pool: &Arc<Pool>, link: Link) -> Result<StreamEnd, TransportError> {
     let conn = link.connection();
     let began = pool.metrics_now();
-    let connection = pool.dialer.connect(&pool.address, tasks).await;
+    // The connection ends with its last handle, and not with this task: a unary call may borrow it.
+    let connection = pool.dialer.connect(&pool.address, &pool.tasks).await;
     let is_ok = connection.is_ok();
     pool.note(
         pool.metrics_now(),

@@ -1,0 +1,82 @@
+//! The durations of a store's reads in one round. No clock and no lock.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use crate::base::Instant;
+
+/// The number of slots. The seconds of a round use them in turn.
+const SLOTS: usize = 8;
+/// The number of slots that the mean leaves out. The reads that a pause of a second has delayed end
+/// within two of them.
+const SLOTS_IGNORED: usize = 2;
+/// The fewest reads in a round that give a usable mean.
+const READS_MIN: u64 = 10;
+
+/// The reads of a round, by the second in which they have ended.
+#[derive(Debug, Default)]
+pub(super) struct ReadTimes([ReadSlot; SLOTS]);
+
+#[derive(Debug, Default)]
+struct ReadSlot {
+    reads: AtomicU64,
+    total_us: AtomicU64,
+}
+
+impl ReadTimes {
+    pub(super) fn add(&self, elapsed: Duration, ended: Instant) {
+        let us = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
+        let slot = &self.0[(ended.as_millis() / 1_000) as usize % SLOTS];
+        slot.reads.fetch_add(1, Ordering::Relaxed);
+        slot.total_us.fetch_add(us, Ordering::Relaxed);
+    }
+
+    /// The mean duration, if there were enough reads. Begins a new round.
+    ///
+    /// The slowest slots do not count if there are others. Otherwise one short pause would make a
+    /// store slow for a minute.
+    pub(super) fn take_mean(&self) -> Option<Duration> {
+        let take = |counter: &AtomicU64| counter.swap(0, Ordering::Relaxed);
+        let slots = self
+            .0
+            .iter()
+            .map(|it| (take(&it.reads), take(&it.total_us)));
+        let mut slots = Vec::from_iter(slots.filter(|(reads, _)| *reads > 0));
+        if slots.iter().map(|(reads, _)| reads).sum::<u64>() < READS_MIN {
+            return None;
+        }
+        slots.sort_by_key(|(reads, total_us)| total_us / reads);
+        slots.truncate(slots.len().saturating_sub(SLOTS_IGNORED).max(1));
+        let reads: u64 = slots.iter().map(|(reads, _)| reads).sum();
+        let total_us = slots.iter().map(|it| it.1).fold(0, u64::saturating_add);
+        Some(Duration::from_micros(total_us / reads))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_mean_ignores_a_short_pause_and_no_lasting_delay() {
+        // The durations of the reads that end in each second, in milliseconds.
+        let rounds: [(&[&[u64]], Option<u64>); 6] = [
+            (&[&[2; 9]], None),
+            (&[&[50; 10]], Some(50)),
+            (&[&[2], &[900; 20], &[2]], Some(2)),
+            (&[&[2; 5], &[80; 9], &[80, 600], &[2; 5]], Some(2)),
+            (&[&[2, 2, 2, 402][..]; 10], Some(102)),
+            (&[&[2; 5], &[90; 5], &[90; 5], &[90; 5]], Some(46)),
+        ];
+        for (round, expected_ms) in rounds {
+            let times = ReadTimes::default();
+            for (second, reads) in (0..).zip(round) {
+                let ended = Instant::from_millis(second * 1_000);
+                (reads.iter()).for_each(|ms| times.add(Duration::from_millis(*ms), ended));
+            }
+            let expected = expected_ms.map(Duration::from_millis);
+            assert_eq!(times.take_mean(), expected, "{round:?}");
+            assert_eq!(times.take_mean(), None);
+        }
+    }
+}
