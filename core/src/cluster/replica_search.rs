@@ -116,7 +116,7 @@ impl Cluster {
             is_changing |= found.iter().any(|it| !it.down.is_empty());
             found.retain(|it| self.has_new_peers(it));
             is_changing |= !found.is_empty();
-            self.regions.cache_page(&mut call, found).await?;
+            self.regions.cache_page(&call, found).await?;
         }
         Ok(is_changing)
     }

@@ -21,6 +21,7 @@
 
 use std::time::Duration;
 
+use super::read_times::RoundLatency;
 use super::slowness::{AvoidReason, SlownessSignals};
 use crate::base::{Error, Instant};
 
@@ -66,9 +67,9 @@ pub(crate) enum Signal {
     Marked(AvoidReason),
     /// The store has reported its slow score, from 1 to 100.
     Score(u8),
-    /// The mean time of the store's reads in a round, and the median of the means of all stores.
+    /// The latency of the store's reads in a round, and the median of the means of all stores.
     Latency {
-        mean: Duration,
+        latency: RoundLatency,
         typical: Option<Duration>,
     },
     /// A request for health feedback has taken this time.
@@ -209,7 +210,9 @@ impl HealthMachine {
             Signal::SuspicionCleared(access) => self.missed[access as usize] = None,
             Signal::Marked(reason) => self.slowness.mark(reason, now),
             Signal::Score(score) => self.slowness.on_slow_score(score, now),
-            Signal::Latency { mean, typical } => self.slowness.on_latency_round(mean, typical, now),
+            Signal::Latency { latency, typical } => {
+                self.slowness.on_latency_round(latency, typical, now);
+            }
             Signal::Feedback(elapsed) => self.slowness.on_feedback(elapsed, now),
             Signal::TestFailed => self.is_unresponsive = true,
             Signal::TestPassed => self.is_unresponsive = false,

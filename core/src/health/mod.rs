@@ -204,15 +204,15 @@ impl StoreHealth {
 /// Compares the mean read latencies of the stores, marks the slow stores, and resets the read
 /// counters for the next round.
 pub(crate) fn end_latency_round<'a>(stores: impl Iterator<Item = &'a StoreHealth>, now: Instant) {
-    let mut means = Vec::new();
+    let mut latencies = Vec::new();
     for store in stores {
-        if let Some(mean) = store.reads.take_mean() {
-            means.push((store, mean));
+        if let Some(latency) = store.reads.take() {
+            latencies.push((store, latency));
         }
     }
-    let typical = slowness::median(means.iter().map(|(_, mean)| *mean).collect());
-    for (store, mean) in means {
-        store.on(Signal::Latency { mean, typical }, now);
+    let typical = slowness::median(latencies.iter().map(|(_, it)| it.mean).collect());
+    for (store, latency) in latencies {
+        store.on(Signal::Latency { latency, typical }, now);
     }
 }
 

@@ -7,7 +7,7 @@ use crate::base::Instant;
 
 /// The number of slots. The seconds of a round use them in turn.
 const SLOTS: usize = 8;
-/// The number of slots that the mean leaves out. The reads that a pause of a second has delayed end
+/// The number of slots that the trimmed mean leaves out. The reads that a pause of a second has delayed end
 /// within two of them.
 const SLOTS_IGNORED: usize = 2;
 /// The fewest reads in a round that give a usable mean.
@@ -23,6 +23,15 @@ struct ReadSlot {
     total_us: AtomicU64,
 }
 
+/// The latency of a store in one round.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RoundLatency {
+    pub(super) mean: Duration,
+    /// The mean without the slowest slots, if there are others. One short pause does not raise it.
+    /// It may rest on few reads, so it is no measure of the usual latency.
+    pub(super) trimmed_mean: Duration,
+}
+
 impl ReadTimes {
     pub(super) fn add(&self, elapsed: Duration, ended: Instant) {
         let us = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
@@ -31,11 +40,8 @@ impl ReadTimes {
         slot.total_us.fetch_add(us, Ordering::Relaxed);
     }
 
-    /// The mean duration, if there were enough reads. Begins a new round.
-    ///
-    /// The slowest slots do not count if there are others. Otherwise one short pause would make a
-    /// store slow for a minute.
-    pub(super) fn take_mean(&self) -> Option<Duration> {
+    /// The latency, if there were enough reads. Begins a new round.
+    pub(super) fn take(&self) -> Option<RoundLatency> {
         let take = |counter: &AtomicU64| counter.swap(0, Ordering::Relaxed);
         let slots = self
             .0
@@ -46,11 +52,19 @@ impl ReadTimes {
             return None;
         }
         slots.sort_by_key(|(reads, total_us)| total_us / reads);
-        slots.truncate(slots.len().saturating_sub(SLOTS_IGNORED).max(1));
-        let reads: u64 = slots.iter().map(|(reads, _)| reads).sum();
-        let total_us = slots.iter().map(|it| it.1).fold(0, u64::saturating_add);
-        Some(Duration::from_micros(total_us / reads))
+        let kept = slots.len().saturating_sub(SLOTS_IGNORED).max(1);
+        Some(RoundLatency {
+            mean: mean_of(&slots),
+            trimmed_mean: mean_of(&slots[..kept]),
+        })
     }
+}
+
+/// The mean of slots that have reads, each given as its number of reads and their total time.
+fn mean_of(slots: &[(u64, u64)]) -> Duration {
+    let reads: u64 = slots.iter().map(|(reads, _)| reads).sum();
+    let total_us = slots.iter().map(|it| it.1).fold(0, u64::saturating_add);
+    Duration::from_micros(total_us / reads)
 }
 
 #[cfg(test)]
@@ -58,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_mean_ignores_a_short_pause_and_no_lasting_delay() {
+    fn the_trimmed_mean_ignores_a_short_pause_and_no_lasting_delay() {
         // The durations of the reads that end in each second, in milliseconds.
         let rounds: [(&[&[u64]], Option<u64>); 6] = [
             (&[&[2; 9]], None),
@@ -75,8 +89,12 @@ mod tests {
                 (reads.iter()).for_each(|ms| times.add(Duration::from_millis(*ms), ended));
             }
             let expected = expected_ms.map(Duration::from_millis);
-            assert_eq!(times.take_mean(), expected, "{round:?}");
-            assert_eq!(times.take_mean(), None);
+            assert_eq!(
+                times.take().map(|it| it.trimmed_mean),
+                expected,
+                "{round:?}"
+            );
+            assert!(times.take().is_none());
         }
     }
 }

@@ -12,6 +12,7 @@
 
 use std::time::Duration;
 
+use super::read_times::RoundLatency;
 use crate::base::Instant;
 
 /// The reason for which reads avoid a store that passes its health check.
@@ -155,11 +156,12 @@ impl SlownessSignals {
         self.score = Some(ScoreReport { score, at: now });
     }
 
-    /// Marks the store as slow if the `mean` latency of its reads is far above the `typical` one of
-    /// all stores or, without that, above its own usual latency.
+    /// Marks the store as slow if the `latency` of its reads is far above the `typical` one of all
+    /// stores or, without that, above its own usual latency. A round in which only a short pause has
+    /// raised the latency changes nothing.
     pub(super) fn on_latency_round(
         &mut self,
-        mean: Duration,
+        latency: RoundLatency,
         typical: Option<Duration>,
         now: Instant,
     ) {
@@ -167,10 +169,12 @@ impl SlownessSignals {
             Some(typical) => (typical * HIGH_LATENCY_FACTOR).max(typical + HIGH_LATENCY_MARGIN),
             None => HIGH_LATENCY_ABSOLUTE,
         };
-        if mean >= latency_threshold.min(HIGH_LATENCY_ABSOLUTE) {
+        let is_high = |mean| mean >= latency_threshold.min(HIGH_LATENCY_ABSOLUTE);
+        let mean = latency.mean;
+        if is_high(latency.trimmed_mean) {
             self.latency_threshold = latency_threshold;
             self.high_latency_until = now + HIGH_LATENCY_MARK;
-        } else {
+        } else if !is_high(mean) {
             self.usual_latency = Some(self.usual_latency.map_or(mean, |usual| (usual + mean) / 2));
         }
     }

@@ -12,6 +12,9 @@ const NO_ERROR: u32 = 0;
 const REFUSED_STREAM: u32 = 7;
 const CANCEL: u32 = 8;
 
+/// Makes the frame with which a proxy ends the stream of this id.
+type Refusal = fn(u32) -> Vec<u8>;
+
 /// Swaps a value at a store that does not get to it before `interrupt` has run.
 async fn swap(setup: &Setup, config: Config, interrupt: impl AsyncFnOnce()) -> tikv::Result<bool> {
     let raw = config.connect_raw(&setup.pd).await.unwrap().with_atomic();
@@ -28,7 +31,7 @@ async fn swap(setup: &Setup, config: Config, interrupt: impl AsyncFnOnce()) -> t
 
 /// Connects through a proxy that does not forward the stream `refused` of the first connection to the
 /// store. It responds with the frame that `refusal` makes of that id.
-fn refusing(setup: &Setup, refused: u32, refusal: fn(u32) -> Vec<u8>) -> Config {
+fn refusing(setup: &Setup, refused: u32, refusal: Refusal) -> Config {
     let (network, store) = (setup.network.clone(), setup.store.clone());
     let refused = Arc::new(AtomicU32::new(refused));
     Config::default().with_connector(Connector::new(move |to| {
@@ -91,7 +94,7 @@ fn go_away(last_id: u32) -> Vec<u8> {
 
 #[tokio::test(start_paused = true)]
 async fn a_swap_is_sent_again_only_if_the_peer_has_not_processed_it() {
-    let refusals: [(fn(u32) -> Vec<u8>, bool); 3] = [
+    let refusals: [(Refusal, bool); 3] = [
         (|id| reset(id, REFUSED_STREAM), true),
         (|id| go_away(id - 2), true),
         (|id| reset(id, CANCEL), false),

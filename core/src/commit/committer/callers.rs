@@ -129,7 +129,8 @@ impl Committer {
     fn has_failing_store(&self) -> bool {
         let primary = self.input.mutations.primary_key();
         let region = self.input.cluster.regions.cached(&primary);
-        region.is_some_and(|region| region.leader_store().liveness() != Liveness::Reachable)
+        let is_lost = region.is_some_and(|it| it.leader_store().liveness() != Liveness::Reachable);
+        is_lost && !self.input.call_options.config.forwarding
     }
 
     /// Adds the token to an undetermined error. Returns other errors unchanged.

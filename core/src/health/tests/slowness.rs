@@ -47,6 +47,16 @@ fn a_store_is_slow_if_its_latency_is_far_above_the_median() {
 }
 
 #[test]
+fn a_mix_of_cheap_and_expensive_reads_does_not_lower_the_usual_latency() {
+    let stores = [StoreHealth::default()];
+    for (second, ms) in [(0, 100), (1, 100), (2, 1)] {
+        (0..4).for_each(|_| stores[0].on_read(Duration::from_millis(ms), secs(second)));
+    }
+    assert_eq!(round(&stores, &[0], secs(10)), [false]);
+    assert_eq!(round(&stores, &[67], secs(20)), [false]);
+}
+
+#[test]
 fn a_single_store_is_compared_with_its_own_earlier_latency() {
     let stores = [StoreHealth::default()];
     assert_eq!(round(&stores, &[20], NOW), [false]);
