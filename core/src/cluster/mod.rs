@@ -11,6 +11,7 @@
 //! | `store_monitor`, `store_probes` | resolving stores; probing them |
 //! | `test_reads` | trivial reads that show whether a replica responds, and which one leads |
 //! | `route_checks` | finding the new leaders of a store that gives no useful response |
+//! | `check_rate` | the limits of the requests that these checks send to PD |
 //! | `causes` | the server or lock that other work waits for, for timeouts |
 //! | `periodic` | the periodic requests to PD |
 //! | `refresher` | refreshing a cached value while it is in use |
@@ -28,6 +29,7 @@
 
 mod background;
 mod causes;
+mod check_rate;
 mod features;
 mod lock_waiters;
 mod oracle;
@@ -58,6 +60,7 @@ use crate::pd::PdClient;
 
 pub(crate) use background::{Background, BackgroundTask, QueuedWrite};
 pub(crate) use causes::OVERDUE;
+pub(crate) use check_rate::CHECK_INTERVAL;
 pub(crate) use lock_waiters::LockWaiters;
 pub(crate) use oracle::{TimestampSource, TxnAge};
 use refresher::Refresher;
@@ -66,9 +69,7 @@ pub(crate) use region_loader::{LookupKey, RangePart, RegionLoader};
 pub(crate) use resource_control::controller::ResourceGroups;
 pub(crate) use route_checks::{RequestedCheck, StalledRoute};
 pub(crate) use safe_timestamps::SafeTimestamps;
-pub(crate) use store_monitor::{
-    CHECK_INTERVAL, ReadKind, ReadTest, StoreMonitor, connected_store_ids,
-};
+pub(crate) use store_monitor::{ReadKind, ReadTest, StoreMonitor, connected_store_ids};
 
 /// The parts of a client that all its transactions, snapshots and calls share.
 pub(crate) struct Cluster {

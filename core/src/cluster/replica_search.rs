@@ -6,23 +6,19 @@
 //! become rarer while they find nothing.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::Cluster;
+use super::check_rate::{REPLICA_SEARCH, SearchBackoff};
 use super::periodic::if_open;
 use super::region_loader::PAGE;
 use super::region_scan::disjoint_ranges;
 use crate::backoff::budget;
-use crate::base::{Instant, Mutex, Result, Why};
+use crate::base::{Mutex, Result, Why};
 use crate::call::Call;
 use crate::driver::Io;
 use crate::routing::{CachedRegion, Flag, RegionData, RegionVerId};
 use crate::task::sleep;
 
-/// The time for which the regions of a round are collected, in seconds, by the number of rounds
-/// that have found nothing before it. It grows slowly at first, since a replica that PD is adding
-/// takes a minute or two.
-const INTERVALS: [u64; 6] = [20, 25, 40, 80, 160, 320];
 /// The most regions in a round, which limits the round to 64 requests. Further regions are left out
 /// until they are read while a round has room.
 const REGIONS_MAX: usize = 64 * PAGE;
@@ -31,31 +27,7 @@ const REGIONS_MAX: usize = 64 * PAGE;
 #[derive(Default)]
 pub(super) struct ReplicaSearch {
     regions: Mutex<Vec<Arc<CachedRegion>>>,
-    fruitless: Mutex<FruitlessRounds>,
-}
-
-/// The consecutive rounds without a result.
-#[derive(Default)]
-struct FruitlessRounds {
-    count: usize,
-    ended: Instant,
-}
-
-impl FruitlessRounds {
-    /// The interval of a round that begins `now`.
-    fn begin_round(&mut self, now: Instant) -> Duration {
-        let last = INTERVALS.len() - 1;
-        // If no read has lacked a replica for so long, the cause of the last search has ended.
-        if now.since(self.ended).as_secs() > INTERVALS[last] {
-            self.count = 0;
-        }
-        Duration::from_secs(INTERVALS[self.count.min(last)])
-    }
-
-    fn end_round(&mut self, is_fruitless: bool, now: Instant) {
-        self.count = if is_fruitless { self.count + 1 } else { 0 };
-        self.ended = now;
-    }
+    backoff: Mutex<SearchBackoff>,
 }
 
 impl Cluster {
@@ -76,7 +48,8 @@ impl Cluster {
         }
         drop(regions);
         let cluster = Arc::downgrade(self);
-        let interval = self.replica_search.fruitless.lock().begin_round(io.now());
+        let backoff = &self.replica_search.backoff;
+        let interval = backoff.lock().interval(&REPLICA_SEARCH, io.now());
         io.spawn("search_replicas", move |io| async move {
             if sleep(&io, interval, Why::RegionRefresh).await.is_ok()
                 && let Some(cluster) = if_open(&cluster)
@@ -91,8 +64,10 @@ impl Cluster {
         // The regions stay collected until the round has ended, so that the next one begins with
         // this one's result. After a failure, the next reads add their regions again.
         let regions = search.regions.lock().clone();
-        let is_fruitless = matches!(self.reload_all(io, regions).await, Ok(false));
-        search.fruitless.lock().end_round(is_fruitless, io.now());
+        search.backoff.lock().on_request(io.now());
+        if !matches!(self.reload_all(io, regions).await, Ok(false)) {
+            search.backoff.lock().on_found(io.now());
+        }
         for region in std::mem::take(&mut *search.regions.lock()) {
             region.clear_flag(Flag::LacksReplica);
         }
@@ -130,34 +105,5 @@ impl Cluster {
         let is_new = |peer| cached.index_of(peer).is_none() && !cached.other_peers().contains(peer);
         let peers = found.usable_peers(&self.stores.table);
         peers.iter().any(is_new)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_interval_grows_until_a_round_finds_something_or_no_read_needs_one() {
-        let mut rounds = FruitlessRounds::default();
-        let mut now = Instant::ZERO;
-        for (gap, expected, is_fruitless) in [
-            (0, 20, true),
-            (0, 25, false),
-            (0, 20, true),
-            (0, 25, true),
-            (0, 40, true),
-            (0, 80, true),
-            (0, 160, true),
-            (320, 320, true),
-            (0, 320, true),
-            (321, 20, true),
-        ] {
-            now = now + Duration::from_secs(gap);
-            let interval = rounds.begin_round(now);
-            assert_eq!(interval.as_secs(), expected);
-            now = now + interval;
-            rounds.end_round(is_fruitless, now);
-        }
     }
 }

@@ -9,6 +9,7 @@ use futures_util::StreamExt;
 use tikv_proto::metapb;
 
 use super::Background;
+use super::check_rate::PdTurns;
 use crate::backoff::budget;
 use crate::base::{Error, Instant, Mutex, Result, TransportError, Why};
 use crate::call::{Call, CallOptions};
@@ -30,9 +31,6 @@ pub(crate) fn connected_store_ids(listed: &[metapb::Store]) -> impl Iterator<Ite
     listed.iter().filter(connected).map(|store| store.id)
 }
 
-/// The interval of a client's repeated checks: of a store's leaders, of its health after timeouts,
-/// and of all its checks at PD together.
-pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The time without a heartbeat after which PD counts a store as disconnected.
 const DISCONNECTED_NANOS: i64 = 20_000_000_000;
 
@@ -50,8 +48,8 @@ pub(crate) struct StoreMonitor {
     /// The stores whose addresses the next check requests, and the check in flight.
     pub(super) addresses_to_check: Mutex<BTreeSet<u64>>,
     pub(super) address_checks: Arc<Flights<(), ()>>,
-    /// The earliest time of the next request to PD that checks something.
-    next_pd_turn: Mutex<Instant>,
+    pd_turns: Mutex<PdTurns>,
+    /// The probes in flight.
     pub(super) probes: Arc<Flights<ProbeKey, Liveness>>,
     /// The last test of each store's reads.
     pub(super) read_tests: Mutex<BTreeMap<u64, StartedReadTest>>,
@@ -116,26 +114,18 @@ impl StoreMonitor {
             renewals: Arc::default(),
             addresses_to_check: Mutex::default(),
             address_checks: Arc::default(),
-            next_pd_turn: Mutex::default(),
+            pd_turns: Mutex::default(),
             probes: Arc::default(),
             read_tests: Mutex::default(),
         }
     }
 
-    /// Waits until a check may send PD a request. PD has to serve the checks of all clients, so
-    /// their rate must not grow with the number of stores. Each kind of check has one task, which
-    /// bounds the wait.
+    /// Waits until a check may send PD a request.
     pub(super) async fn wait_for_pd_turn(&self, io: &Io<'_>) -> Result<()> {
         plant!(ChecksFloodPd => Ok(()));
-        let now = io.now();
-        let turn = {
-            let mut next = self.next_pd_turn.lock();
-            let turn = now.max(*next);
-            *next = turn + CHECK_INTERVAL;
-            turn
-        };
-        if turn > now {
-            sleep(io, turn.since(now), Why::StoreProbe).await?;
+        let wait = self.pd_turns.lock().reserve(io.now());
+        if !wait.is_zero() {
+            sleep(io, wait, Why::StoreProbe).await?;
         }
         Ok(())
     }

@@ -12,9 +12,9 @@ use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb::GetHealthFeedbackRequest;
 use tikv_proto::metapb;
 
+use super::check_rate::CHECK_INTERVAL;
 use super::store_monitor::{
-    CHECK_INTERVAL, ProbeKey, ProbeKind, ReadTest, StartedReadTest, StoreMonitor,
-    connected_store_ids,
+    ProbeKey, ProbeKind, ReadTest, StartedReadTest, StoreMonitor, connected_store_ids,
 };
 use crate::backoff::{Service, budget};
 use crate::base::{Instant, Result, TransportError, Why, boxed, earliest};

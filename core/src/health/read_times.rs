@@ -7,8 +7,8 @@ use crate::base::Instant;
 
 /// The number of slots. The seconds of a round use them in turn.
 const SLOTS: usize = 8;
-/// The number of slots that the trimmed mean leaves out. The reads that a pause of a second has delayed end
-/// within two of them.
+/// The number of slots that the trimmed mean leaves out. The reads that a pause of a second has
+/// delayed end within two of them.
 const SLOTS_IGNORED: usize = 2;
 /// The fewest reads in a round that give a usable mean.
 const READS_MIN: u64 = 10;

@@ -510,6 +510,71 @@ async fn distant_followers_are_avoided_if_only_the_leader_is_fast_enough() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stalled_get_that_is_not_polled_causes_no_checks_and_follows_the_leader_later() {
+    for unpolled in [secs(1), secs(3), secs(60)] {
+        let stores = Stores::start().await;
+        let checks = Arc::new(Mutex::new(Vec::new()));
+        let log = checks.clone();
+        stores.cluster.cluster().on_request(move |request| {
+            if ["Get", "BatchScanRegions"].contains(&request.command) {
+                log.lock().unwrap().push(Instant::now());
+            }
+            let hangs = request.store == Some(1) && request.command == "Get";
+            hangs.then_some(Failure::Delay(secs(600)))
+        });
+        let client = stores.client.with_timeout(secs(300));
+        let mut get = Box::pin(client.get(key(0, "k")));
+        assert!(tokio::time::timeout(secs(5), &mut get).await.is_err());
+        let left_at = Instant::now();
+        sleep(unpolled).await;
+        let last_check = *checks.lock().unwrap().last().unwrap();
+        assert!(last_check < left_at + secs(4), "{unpolled:?}");
+
+        stores.lead([0], 2);
+        let value = tokio::time::timeout(secs(1), get).await.unwrap();
+        assert_eq!(value.unwrap().unwrap(), "v", "{unpolled:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_expensive_scan_does_not_drive_reads_from_a_distant_store() {
+    for latency_ms in [40, 150, 400] {
+        let stores = Stores::start().await;
+        stores.cluster.set_store_latency(2, millis(latency_ms));
+        stores.fail(|_, command| (command == "Scan").then_some(Failure::Delay(secs(3))));
+        let snapshot = stores.client.snapshot().await.unwrap();
+        let snapshot = snapshot.with_replica_read(ReplicaRead::Mixed);
+        let snapshot = snapshot.with_stores([2]);
+        let scan = snapshot.scan(key(0, "a")..key(0, "z")).into_vec();
+        assert_eq!(scan.await.unwrap().len(), 1);
+
+        let asked = stores.record("Get");
+        snapshot.get(key(1, "k")).await.unwrap();
+        assert_eq!(*asked.lock().unwrap(), [2], "{latency_ms}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_waits_only_briefly_for_the_check_of_a_suspected_store_at_any_distance() {
+    for followers_ms in [1, 20, 100, 240, 400] {
+        let stores = Stores::start().await;
+        stores.cluster.set_store_latency(2, millis(followers_ms));
+        stores.cluster.set_store_latency(3, millis(followers_ms));
+        let cluster = stores.cluster.cluster();
+        cluster.fail_next(key(0, "k"), Failure::Delay(secs(9)));
+        let dropped = tokio::time::timeout(millis(100), stores.client.get(key(0, "k")));
+        assert!(dropped.await.is_err());
+        sleep(secs(2)).await;
+
+        let began = Instant::now();
+        stores.client.get(key(1, "k")).await.unwrap();
+        let limit = millis((followers_ms + 10).min(260));
+        let time = began.elapsed();
+        assert!(time <= limit, "{followers_ms}: {time:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_hook_of_a_served_cluster_sees_region_lookups() {
     let stores = Stores::start().await;
     let lookups = Arc::new(Mutex::new(0));

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::schedule::ALLOWANCE_MAX;
 use super::{StoreChecks, has_other_leader};
@@ -12,9 +13,11 @@ use crate::backoff::budget;
 use crate::base::Instant;
 use crate::call::Call;
 use crate::cluster::Cluster;
+use crate::cluster::check_rate::LEADER_SEARCH;
 use crate::cluster::region_loader::PAGE;
 use crate::cluster::test_reads::FoundLeader;
 use crate::driver::Io;
+use crate::plant;
 use crate::routing::{CachedRegion, InsertMode, Inserted, RegionVerId};
 use crate::task::join_all;
 
@@ -34,7 +37,9 @@ struct LeaderHint {
 impl Cluster {
     /// Starts a request to PD, unless one is in flight or the last one is too recent.
     pub(super) fn check_routes_at_pd(self: &Arc<Self>, io: &Io<'_>) {
-        if !self.route_checks.pd_schedule.lock().is_due(io.now()) {
+        let backoff = &self.route_checks.pd_backoff;
+        let is_due = backoff.lock().is_due(&LEADER_SEARCH, io.now());
+        if !plant!(ChecksFloodPd => true, else is_due) {
             return;
         }
         let cluster = self.clone();
@@ -60,7 +65,8 @@ impl Cluster {
             let waiting = state.schedule.start_at_pd();
             checked.extend(waiting.map(|check| checks.with_region(check.region.clone())));
         }
-        let number = self.route_checks.pd_schedule.lock().on_request(now);
+        self.route_checks.pd_backoff.lock().on_request(now);
+        let number = self.route_checks.pd_requests.fetch_add(1, Relaxed);
         let first = number.wrapping_mul(PAGE) % checked.len().max(1);
         checked.rotate_left(first);
 

@@ -7,7 +7,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `mod` | the checks at the replicas, and their rounds |
-//! | `schedule` | the limits of their rate, and of that of the requests to PD |
+//! | `schedule` | the limits of their rate |
 //! | `at_pd` | the check of the regions of all stores in one request to PD |
 
 mod at_pd;
@@ -15,11 +15,12 @@ mod schedule;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
-use self::schedule::{CheckSchedule, CheckStage, PdSchedule};
+use self::schedule::{CheckSchedule, CheckStage};
 use super::Cluster;
-use super::store_monitor::CHECK_INTERVAL;
+use super::check_rate::{CHECK_INTERVAL, SearchBackoff};
 use super::test_reads::FoundLeader;
 use crate::backoff::Service;
 use crate::base::{Key, Mutex, Why};
@@ -33,7 +34,9 @@ use crate::task::{CompletionGuard, Flight, Flights, sleep};
 pub(super) struct RouteChecks {
     /// By the id of each store that has ever needed a check.
     stores: Mutex<BTreeMap<u64, Arc<StoreChecks>>>,
-    pd_schedule: Mutex<PdSchedule>,
+    pd_backoff: Mutex<SearchBackoff>,
+    /// The number of requests to PD so far.
+    pd_requests: AtomicUsize,
     at_pd: Arc<Flights<(), ()>>,
 }
 
@@ -251,7 +254,7 @@ impl StoreChecks {
     /// Ends the check of a region whose leader has left the store, and starts further checks.
     fn on_moved(self: &Arc<Self>, cluster: &Arc<Cluster>, io: &Io<'_>, region: u64) {
         self.state.lock().schedule.on_moved();
-        cluster.route_checks.pd_schedule.lock().on_moved(io.now());
+        cluster.route_checks.pd_backoff.lock().on_found(io.now());
         if let Some(check) = self.end_check(region) {
             // The leaders of other regions may have left long ago, for no fault of the store.
             if check.is_missed {

@@ -6,14 +6,10 @@
 //! stores.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::time::Duration;
 
 use crate::base::Instant;
-use crate::cluster::store_monitor::CHECK_INTERVAL;
-use crate::plant;
+use crate::cluster::check_rate::{CHECK_INTERVAL, LEADER_SEARCH};
 
-/// The longest interval between the requests to PD of a search that finds nothing.
-const PD_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// The round from which PD is asked although the replicas keep naming the suspected store. Only PD
 /// shows that a region has split, and that its other half has a new leader.
 const ROUNDS_BEFORE_PD: u32 = 4;
@@ -23,39 +19,6 @@ const SAVED_MAX: usize = 4;
 pub(super) const ALLOWANCE_MAX: usize = 32;
 /// The most regions that wait for a check.
 const CHECKS_MAX: usize = 1_024;
-
-/// The requests to PD of all stores.
-#[derive(Default)]
-pub(super) struct PdSchedule {
-    /// The start of the search, or the last time at which it has found a new leader.
-    last_progress_at: Instant,
-    requested_at: Instant,
-    requests: usize,
-}
-
-impl PdSchedule {
-    /// Whether PD may be asked again. The interval is a sixteenth of the time for which the search
-    /// has found nothing.
-    pub(super) fn is_due(&self, now: Instant) -> bool {
-        plant!(ChecksFloodPd => true);
-        let fruitless = self.requested_at.since(self.last_progress_at);
-        now >= self.requested_at + (fruitless / 16).min(PD_INTERVAL_MAX)
-    }
-
-    /// Records a request, and returns its number. After a long gap, it begins a new search.
-    pub(super) fn on_request(&mut self, now: Instant) -> usize {
-        if self.requests == 0 || now.since(self.requested_at) > 2 * PD_INTERVAL_MAX {
-            self.last_progress_at = now;
-        }
-        self.requested_at = now;
-        self.requests += 1;
-        self.requests
-    }
-
-    pub(super) fn on_moved(&mut self, now: Instant) {
-        self.last_progress_at = now;
-    }
-}
 
 /// The checks of one store. `T` is the data of a check.
 pub(super) struct CheckSchedule<T> {
@@ -174,7 +137,8 @@ impl<T> CheckSchedule<T> {
     /// again in each round.
     pub(super) fn take_expired(&mut self, now: Instant) -> Vec<T> {
         let is_expired = |(_, check): &(&u64, &ScheduledCheck<T>)| {
-            check.stage == CheckStage::Running || now.since(check.wanted_at) > PD_INTERVAL_MAX
+            check.stage == CheckStage::Running
+                || now.since(check.wanted_at) > LEADER_SEARCH.interval_max
         };
         let expired = Vec::from_iter(self.checks.iter().filter(is_expired).map(|it| *it.0));
         let expired = Vec::from_iter(expired.into_iter().filter_map(|it| self.end(it)));
@@ -306,34 +270,5 @@ mod tests {
         assert_eq!(schedule.take_expired(at(2_500)).len(), CHECKS_MAX - 2);
         assert_eq!(Vec::from_iter(schedule.start_at_pd()), [&7]);
         assert_eq!(schedule.start_next(), Some(&7));
-    }
-
-    #[test]
-    fn pd_is_asked_less_often_until_a_leader_moves_or_the_search_ends() {
-        // The time for which PD was asked every second, what has happened then, and the interval.
-        for (seconds, then, interval_ms) in [
-            (0, "", 0),
-            (8, "", 500),
-            (24, "", 1_500),
-            (600, "", 2_000),
-            (600, "move", 0),
-            (600, "gap", 0),
-        ] {
-            let mut schedule = PdSchedule::default();
-            let mut now = Instant::ZERO;
-            for second in 0..=seconds {
-                now = Instant::from_millis(9_000 + second * 1_000);
-                schedule.on_request(now);
-            }
-            if then == "move" {
-                schedule.on_moved(now);
-            } else if then == "gap" {
-                now = now + Duration::from_secs(5);
-                schedule.on_request(now);
-            }
-            let mut waits = (0..).map(Duration::from_millis);
-            let interval = waits.find(|wait| schedule.is_due(now + *wait)).unwrap();
-            assert_eq!(interval.as_millis(), interval_ms, "{seconds} {then}");
-        }
     }
 }
