@@ -40,48 +40,50 @@ impl PdTurns {
     }
 }
 
-/// The interval of a search is the time for which it has found nothing, divided by `divisor`.
+/// The interval of a search is the time that it has spent without a result, divided by `divisor`.
 pub(super) struct SearchRate {
     divisor: u32,
     interval_min: Duration,
     pub(super) interval_max: Duration,
 }
 
+impl SearchRate {
+    fn interval_after(&self, fruitless: Duration) -> Duration {
+        (fruitless / self.divisor).clamp(self.interval_min, self.interval_max)
+    }
+}
+
 /// The history of a search.
 #[derive(Default)]
 pub(super) struct SearchBackoff {
-    /// The start of the search, or the last time at which it has found something.
-    progress_at: Instant,
-    /// The time of its last request; `None` before the first.
-    requested_at: Option<Instant>,
+    /// The sum of the intervals since the last result. The times in which no call has needed the
+    /// search do not count: a short fault must not slow the search during the next one.
+    fruitless: Duration,
+    requested_at: Instant,
 }
 
 impl SearchBackoff {
     /// The interval before the next request. If no request was needed for a long time, the cause of
     /// the last search has ended, and a new one begins.
     pub(super) fn interval(&mut self, rate: &SearchRate, now: Instant) -> Duration {
-        let has_ended = |at: &mut Instant| now.since(*at) > 2 * rate.interval_max;
-        self.requested_at.take_if(has_ended);
-        let Some(requested_at) = self.requested_at else {
-            self.progress_at = now;
-            return rate.interval_min;
-        };
-        let fruitless = requested_at.since(self.progress_at);
-        (fruitless / rate.divisor).clamp(rate.interval_min, rate.interval_max)
+        if now.since(self.requested_at) > 2 * rate.interval_max {
+            self.fruitless = Duration::ZERO;
+        }
+        rate.interval_after(self.fruitless)
     }
 
     /// Whether the interval has passed since the last request.
     pub(super) fn is_due(&mut self, rate: &SearchRate, now: Instant) -> bool {
-        let interval = self.interval(rate, now);
-        self.requested_at.is_none_or(|at| now >= at + interval)
+        now.since(self.requested_at) >= self.interval(rate, now)
     }
 
-    pub(super) fn on_request(&mut self, now: Instant) {
-        self.requested_at = Some(now);
+    pub(super) fn on_request(&mut self, rate: &SearchRate, now: Instant) {
+        self.fruitless += rate.interval_after(self.fruitless).max(CHECK_INTERVAL);
+        self.requested_at = now;
     }
 
-    pub(super) fn on_found(&mut self, now: Instant) {
-        self.progress_at = now;
+    pub(super) fn on_found(&mut self) {
+        self.fruitless = Duration::ZERO;
     }
 }
 
@@ -100,29 +102,37 @@ mod tests {
 
     #[test]
     fn a_search_becomes_rarer_until_it_finds_something_or_ends() {
-        // The seconds without a result, whether the search then has one, the seconds without a
-        // request after that, and the next interval.
-        for (rate, fruitless, has_found, gap, interval_ms) in [
-            (LEADER_SEARCH, 0, false, 0, 0),
-            (LEADER_SEARCH, 8, false, 0, 500),
-            (LEADER_SEARCH, 600, false, 4, 2_000),
-            (LEADER_SEARCH, 600, false, 5, 0),
-            (LEADER_SEARCH, 600, true, 0, 0),
-            (REPLICA_SEARCH, 0, false, 0, 20_000),
-            (REPLICA_SEARCH, 80, false, 0, 80_000),
-            (REPLICA_SEARCH, 600, false, 640, 320_000),
-            (REPLICA_SEARCH, 600, false, 641, 20_000),
-            (REPLICA_SEARCH, 600, true, 0, 20_000),
+        // The requests without a result, the seconds between them, whether the search then has a
+        // result, the seconds without a request after that, and the next interval.
+        for (rate, requests, apart, has_found, gap, interval_ms) in [
+            (LEADER_SEARCH, 0, 1, false, 0, 0),
+            (LEADER_SEARCH, 16, 1, false, 0, 500),
+            (LEADER_SEARCH, 99, 2, false, 4, 2_000),
+            (LEADER_SEARCH, 99, 2, false, 5, 0),
+            (LEADER_SEARCH, 99, 2, true, 0, 0),
+            (REPLICA_SEARCH, 0, 20, false, 0, 20_000),
+            (REPLICA_SEARCH, 2, 20, false, 0, 40_000),
+            (REPLICA_SEARCH, 2, 600, false, 0, 40_000),
+            (REPLICA_SEARCH, 3, 40, false, 0, 80_000),
+            (REPLICA_SEARCH, 9, 320, false, 640, 320_000),
+            (REPLICA_SEARCH, 9, 320, false, 641, 20_000),
+            (REPLICA_SEARCH, 9, 320, true, 0, 20_000),
         ] {
-            let at = |second: u64| Instant::from_millis(9_000 + second * 1_000);
+            let at = |second: u64| Instant::from_millis(second * 1_000);
             let mut search = SearchBackoff::default();
-            assert!(search.is_due(&rate, at(0)));
-            search.on_request(at(fruitless));
-            if has_found {
-                search.on_found(at(fruitless));
+            for request in 1..=requests {
+                assert!(search.is_due(&rate, at(request * apart)));
+                search.on_request(&rate, at(request * apart));
             }
-            let interval = search.interval(&rate, at(fruitless + gap));
-            assert_eq!(interval.as_millis(), interval_ms, "{fruitless} {gap}");
+            if has_found {
+                search.on_found();
+            }
+            let interval = search.interval(&rate, at(requests * apart + gap));
+            assert_eq!(
+                interval.as_millis(),
+                interval_ms,
+                "{requests} {apart} {gap}"
+            );
         }
     }
 }

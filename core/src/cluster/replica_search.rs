@@ -64,9 +64,9 @@ impl Cluster {
         // The regions stay collected until the round has ended, so that the next one begins with
         // this one's result. After a failure, the next reads add their regions again.
         let regions = search.regions.lock().clone();
-        search.backoff.lock().on_request(io.now());
-        if !matches!(self.reload_all(io, regions).await, Ok(false)) {
-            search.backoff.lock().on_found(io.now());
+        search.backoff.lock().on_request(&REPLICA_SEARCH, io.now());
+        if let Ok(true) = self.reload_all(io, regions).await {
+            search.backoff.lock().on_found();
         }
         for region in std::mem::take(&mut *search.regions.lock()) {
             region.clear_flag(Flag::LacksReplica);

@@ -65,7 +65,8 @@ impl Cluster {
             let waiting = state.schedule.start_at_pd();
             checked.extend(waiting.map(|check| checks.with_region(check.region.clone())));
         }
-        self.route_checks.pd_backoff.lock().on_request(now);
+        let backoff = &self.route_checks.pd_backoff;
+        backoff.lock().on_request(&LEADER_SEARCH, now);
         let number = self.route_checks.pd_requests.fetch_add(1, Relaxed);
         let first = number.wrapping_mul(PAGE) % checked.len().max(1);
         checked.rotate_left(first);

@@ -254,7 +254,7 @@ impl StoreChecks {
     /// Ends the check of a region whose leader has left the store, and starts further checks.
     fn on_moved(self: &Arc<Self>, cluster: &Arc<Cluster>, io: &Io<'_>, region: u64) {
         self.state.lock().schedule.on_moved();
-        cluster.route_checks.pd_backoff.lock().on_found(io.now());
+        cluster.route_checks.pd_backoff.lock().on_found();
         if let Some(check) = self.end_check(region) {
             // The leaders of other regions may have left long ago, for no fault of the store.
             if check.is_missed {

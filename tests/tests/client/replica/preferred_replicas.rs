@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tikv_core::{ReplicaRead, Result, Snapshot};
+use tikv_core::{ReplicaRead, Result, Snapshot, TransactionClient};
 use tikv_mock::{Cluster, Failure};
 use tikv_proto::metapb::PeerRole;
 use tokio::time::sleep;
@@ -63,9 +63,7 @@ async fn a_new_replica_is_found_within_a_minute_with_few_requests() -> Result<()
 
 #[tokio::test(start_paused = true)]
 async fn the_replacement_of_a_replica_that_hangs_is_found() -> Result<()> {
-    let cluster = Cluster::builder().stores(4).start();
-    let region = cluster.with(|it, _| it.regions().ids().next().unwrap());
-    assert!(cluster.with(|it, now| it.remove_peer(now, region, 4)));
+    let (cluster, region) = cluster_with_an_empty_store();
     let client = cluster.client().await?.with_timeout(Duration::from_secs(5));
     let seen = Requests::record(&cluster);
     let hang = Failure::Delay(Duration::from_secs(7200));
@@ -84,5 +82,58 @@ async fn the_replacement_of_a_replica_that_hangs_is_found() -> Result<()> {
         sleep(Duration::from_secs(1)).await;
     }
     assert!(seen.count_if(|it| it.is("Get") && it.store == Some(4)) >= 10);
+    Ok(())
+}
+
+/// Reads a key once a second for this time, and prefers a store.
+async fn read_at(client: &TransactionClient, store: u64, seconds: u64) -> Result<()> {
+    for _ in 0..seconds {
+        let snapshot = client.snapshot().await?;
+        let snapshot = snapshot.with_replica_read(ReplicaRead::Mixed);
+        snapshot.with_stores([store]).get("k").await?;
+        sleep(Duration::from_secs(1)).await;
+    }
+    Ok(())
+}
+
+/// Four stores, and one region that has no replica on store 4.
+fn cluster_with_an_empty_store() -> (Cluster, u64) {
+    let cluster = Cluster::builder().stores(4).start();
+    let region = cluster.with(|it, _| it.regions().ids().next().unwrap());
+    assert!(cluster.with(|it, now| it.remove_peer(now, region, 4)));
+    (cluster, region)
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_time_between_two_searches_does_not_delay_the_second() -> Result<()> {
+    for gap in [30, 120, 400, 600, 700] {
+        let (cluster, region) = cluster_with_an_empty_store();
+        let (client, seen) = (cluster.client().await?, Requests::record(&cluster));
+        read_at(&client, 4, 3).await?;
+        read_at(&client, 3, gap).await?;
+        read_at(&client, 4, 30).await?;
+        assert!(cluster.with(|it, now| it.add_peer(now, region, 4, PeerRole::Voter)) > 0);
+        read_at(&client, 4, 40).await?;
+        let near = seen.count_if(|it| it.is("Get") && it.store == Some(4));
+        assert!(near > 0, "{gap}");
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_search_becomes_rarer_also_if_pd_fails_its_lookups() -> Result<()> {
+    for is_failing in [false, true] {
+        let (cluster, _) = cluster_with_an_empty_store();
+        let client = cluster.client().await?;
+        read_at(&client, 4, 1).await?;
+        let seen = Requests::record(&cluster);
+        let hang = Failure::Delay(Duration::from_secs(120));
+        add_rule(&cluster, move |it| {
+            (is_failing && it.is("BatchScanRegions")).then(|| hang.clone())
+        });
+        read_at(&client, 4, 1_800).await?;
+        let lookups = seen.count("BatchScanRegions");
+        assert!((8..=12).contains(&lookups), "{is_failing}: {lookups}");
+    }
     Ok(())
 }
