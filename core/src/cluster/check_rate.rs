@@ -57,7 +57,7 @@ impl SearchRate {
 #[derive(Default)]
 pub(super) struct SearchBackoff {
     /// The sum of the intervals since the last result. The times in which no call has needed the
-    /// search do not count: a short fault must not slow the search during the next one.
+    /// search, such as those between two faults, do not count.
     fruitless: Duration,
     requested_at: Instant,
 }
