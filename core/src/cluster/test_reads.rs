@@ -141,6 +141,8 @@ impl StoreMonitor {
             && kind.replica_read
             && self.is_read_index_late(io, test, leader, query_time).await
         {
+            let store = &test.region.peers()[test.index].store;
+            store.health().on_late_read_index();
             return Some(Signal::TestPassed);
         }
         Some(Signal::TestFailed)

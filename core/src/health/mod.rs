@@ -182,6 +182,12 @@ impl StoreHealth {
         self.reads.add(elapsed, ended);
     }
 
+    /// Records that the store's replica reads wait for their leader. The latency of this round then
+    /// says nothing about the store.
+    pub(crate) fn on_late_read_index(&self) {
+        self.reads.discard_round();
+    }
+
     /// Records that the store has served a read that could have gone to another store. A race may
     /// lose a value, which a later read repairs.
     pub(crate) fn on_read_served(&self, elapsed: Duration) {

@@ -1,6 +1,6 @@
 //! The durations of a store's reads in one round. No clock and no lock.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::base::Instant;
@@ -15,7 +15,10 @@ const READS_MIN: u64 = 10;
 
 /// The reads of a round, by the second in which they have ended.
 #[derive(Debug, Default)]
-pub(super) struct ReadTimes([ReadSlot; SLOTS]);
+pub(super) struct ReadTimes {
+    slots: [ReadSlot; SLOTS],
+    is_discarded: AtomicBool,
+}
 
 #[derive(Debug, Default)]
 struct ReadSlot {
@@ -35,20 +38,26 @@ pub(crate) struct RoundLatency {
 impl ReadTimes {
     pub(super) fn add(&self, elapsed: Duration, ended: Instant) {
         let us = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
-        let slot = &self.0[(ended.as_millis() / 1_000) as usize % SLOTS];
+        let slot = &self.slots[(ended.as_millis() / 1_000) as usize % SLOTS];
         slot.reads.fetch_add(1, Ordering::Relaxed);
         slot.total_us.fetch_add(us, Ordering::Relaxed);
+    }
+
+    /// Makes the current round give no latency.
+    pub(super) fn discard_round(&self) {
+        self.is_discarded.store(true, Ordering::Relaxed);
     }
 
     /// The latency, if there were enough reads. Begins a new round.
     pub(super) fn take(&self) -> Option<RoundLatency> {
         let take = |counter: &AtomicU64| counter.swap(0, Ordering::Relaxed);
         let slots = self
-            .0
+            .slots
             .iter()
             .map(|it| (take(&it.reads), take(&it.total_us)));
         let mut slots = Vec::from_iter(slots.filter(|(reads, _)| *reads > 0));
-        if slots.iter().map(|(reads, _)| reads).sum::<u64>() < READS_MIN {
+        let is_discarded = self.is_discarded.swap(false, Ordering::Relaxed);
+        if is_discarded || slots.iter().map(|(reads, _)| reads).sum::<u64>() < READS_MIN {
             return None;
         }
         slots.sort_by_key(|(reads, total_us)| total_us / reads);
@@ -70,6 +79,16 @@ fn mean_of(slots: &[(u64, u64)]) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_discarded_round_gives_no_latency_and_does_not_affect_the_next() {
+        let times = ReadTimes::default();
+        times.discard_round();
+        for (ms, expected) in [(900, None), (2, Some(2))] {
+            (0..10).for_each(|_| times.add(Duration::from_millis(ms), Instant::ZERO));
+            assert_eq!(times.take().map(|it| it.mean.as_millis()), expected);
+        }
+    }
 
     #[test]
     fn the_trimmed_mean_ignores_a_short_pause_and_no_lasting_delay() {

@@ -53,15 +53,20 @@ pub(super) fn check_pd(sim: &Sim, client: ClientId, time: Range<Instant>) -> Che
     check_budget(&lookups(sim, client, &time), &OF_PD, "checks overload PD")
 }
 
-/// Checks that the lookups of regions become rarer during a search that finds nothing.
-pub(super) fn check_trend(sim: &Sim, client: ClientId, time: Range<Instant>) -> CheckResult {
+/// Checks that the lookups of regions become rarer during a search that finds nothing. Up to
+/// `few` lookups in the second half of the time are rare enough.
+pub(super) fn check_trend(
+    sim: &Sim,
+    client: ClientId,
+    time: Range<Instant>,
+    few: usize,
+) -> CheckResult {
     let mut lookups = lookups(sim, client, &time);
     lookups.retain(|it| it.is_request && it.label == "BatchScanRegions");
     let middle = time.start + time.end.since(time.start) / 2;
     let early = lookups.partition_point(|it| it.at < middle);
     let late = lookups.len() - early;
-    // A few lookups show no trend.
-    if late > 3 && late * 4 > early * 3 {
+    if late > few && late * 4 > early * 3 {
         let detail = format!("{early} lookups of regions in the first half, and then {late}");
         return Err(Violation::new("a search does not become rarer", detail));
     }

@@ -50,7 +50,8 @@ pub(super) async fn of_stores(sim: &Sim, rng: &mut SimRng) -> CheckResult {
     });
     join_all(Vec::from_iter(tasks)).await;
     sim.shared.lock().faults.sick_servers.clear();
-    cost::check_trend(sim, client.id, time.clone())?;
+    // The longest interval allows 13 lookups. A search also begins again after 4 s without a check.
+    cost::check_trend(sim, client.id, time.clone(), 20)?;
     // A store that is slower than the timeout of a health check is lost from its first timeout
     // until a longer check passes. Meanwhile the calls themselves reload their regions.
     let liveness_timeout = ProtocolConfig::default().stores.liveness_timeout;
@@ -78,6 +79,6 @@ pub(super) async fn without_preferred_replica(sim: &Sim, rng: &mut SimRng) -> Ch
         }
         sim.sleep(Duration::from_secs(25)).await;
     }
-    cost::check_trend(sim, client.id, time.clone())?;
+    cost::check_trend(sim, client.id, time.clone(), 3)?;
     cost::check_pd(sim, client.id, time)
 }
