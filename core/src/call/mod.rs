@@ -326,11 +326,7 @@ impl<'a> Call<'a> {
             return Either::Left(boxed(sending));
         }
 
-        let takes_locks = matches!(
-            rpc.command,
-            Command::PessimisticLock(_) | Command::Prewrite(_) | Command::Flush(_)
-        );
-        let sent_flag = takes_locks.then_some(has_sent_locks);
+        let sent_flag = rpc.command.takes_locks().then_some(has_sent_locks);
         let sending = io.perform(Action::Send(rpc)).rerouted_by(reroute);
         Either::Right(sending.noting_sent(sent_flag).watched(backoff))
     }

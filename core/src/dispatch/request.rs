@@ -10,26 +10,8 @@ use crate::base::{BackoffKind, Error, Instant, Result, Timestamp};
 use crate::call::Call;
 use crate::driver::perform::SharedRequest;
 use crate::plant;
+use crate::wire::command::RequestKind;
 use crate::wire::{Response, TikvRequest};
-
-/// The kind of a request, which decides its timeout and whether it may be repeated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RequestKind {
-    /// Reads a key.
-    Get,
-    /// Reads many keys.
-    Scan,
-    /// Writes, or may write.
-    Write,
-    /// Writes conditionally. It is not retried once an attempt may have been executed.
-    WriteOnce,
-}
-
-impl RequestKind {
-    pub(super) fn is_read(self) -> bool {
-        matches!(self, RequestKind::Get | RequestKind::Scan)
-    }
-}
 
 /// The options of one request. Those of the whole call are in its call options.
 #[derive(Clone, Debug)]

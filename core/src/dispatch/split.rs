@@ -10,7 +10,7 @@ use tikv_proto::kvrpcpb;
 use super::batch::cut;
 use super::batch_work::{Batch, BatchOutcome, BatchWork};
 use super::fan_out::{FanOutPolicy, fan_out};
-use super::request::{RequestKind, SendOptions};
+use super::request::SendOptions;
 use crate::backoff::budget;
 use crate::base::error::refusal::summary;
 use crate::base::{BackoffKind, Error, Key, KeyMode, Mutex, Result, boxed};
@@ -18,6 +18,7 @@ use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::driver::Io;
 use crate::routing::{CachedRegion, InvalidReason};
+use crate::wire::command::RequestKind;
 
 /// The maximum number of split keys per request (client-go: `splitBatchRegionLimit`).
 const KEYS_PER_REQUEST: usize = 2048;

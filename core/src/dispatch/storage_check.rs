@@ -11,13 +11,14 @@ use std::sync::atomic::Ordering;
 
 use tikv_proto::kvrpcpb;
 
-use super::request::{RequestKind, SendOptions, response_to};
+use super::request::{SendOptions, response_to};
 use super::to_key::send_to;
 use crate::base::error::refusal::{Refusal, refused};
 use crate::base::{Error, Key, Result};
 use crate::call::Call;
 use crate::cluster::{Cluster, LookupKey};
 use crate::routing::CachedRegion;
+use crate::wire::command::RequestKind;
 
 /// The property of a store that a request depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,7 +14,6 @@ use super::errors::{
     error_from_header, is_final, is_not_pd, is_unimplemented, not_pd, refusal_message,
     with_rate_limit_as_status,
 };
-use super::forwarding::is_served_by_any_member;
 use super::gc_settings::GcSettings;
 use super::leader::LeaderDiscovery;
 use super::lookups::RegionLookups;
@@ -245,8 +244,8 @@ impl PdClient {
             leader,
             deadline,
             is_forwarded: via.is_some(),
-            needs_leader: !is_served_by_any_member(&command),
-            reads_etcd: reads_etcd(&command),
+            needs_leader: !command.is_served_by_any_member(),
+            reads_etcd: command.reads_etcd(),
         };
 
         let mut sent = self
@@ -379,17 +378,6 @@ impl PdClient {
             }
         })
     }
-}
-
-/// Whether a timeout of this request may be due to a slow etcd rather than an outage.
-fn reads_etcd(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::GetGcState(_)
-            | Command::GetGcSafePoint(_)
-            | Command::GetMetadata(_)
-            | Command::EtcdRange(_)
-    )
 }
 
 /// Converts a response to the type that request `M` expects.

@@ -27,7 +27,7 @@ impl PdClient {
         leader: &Arc<str>,
         command: &Command,
     ) -> Result<()> {
-        if !lacks_cluster_check(command) {
+        if !command.lacks_cluster_check() {
             return Ok(());
         }
         let via = self.forwarder_for(command);
@@ -106,22 +106,4 @@ impl PdClient {
 /// `ServerText::NotLeader` recognizes it by the first words of its message.
 fn as_not_leader(error: &Error) -> Error {
     Error::pd("GetMembers", format!("not leader: {error}"))
-}
-
-/// Whether PD serves a request from a client of any cluster.
-fn lacks_cluster_check(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::LoadGlobalConfig(_)
-            | Command::StoreGlobalConfig(_)
-            | Command::GetMetadata(_)
-            | Command::PutMetadata(_)
-            | Command::DeleteMetadata(_)
-            | Command::WatchMetadata(_)
-            | Command::GetResourceGroup(_)
-            | Command::ListResourceGroups(_)
-            | Command::AddResourceGroup(_)
-            | Command::ModifyResourceGroup(_)
-            | Command::DeleteResourceGroup(_)
-    )
 }

@@ -10,7 +10,6 @@ use futures_util::future::BoxFuture;
 
 use super::availability::RefreshCause;
 use super::client::PdClient;
-use super::forwarding::is_forwarded;
 use crate::backoff::{Service, budget};
 use crate::base::{Advertiser, Error, Instant, Result, TransportError, Why, boxed};
 use crate::call::Call;
@@ -160,7 +159,7 @@ impl PdClient {
     /// As [`forwarder`](Self::forwarder), but `None` for a request that PD does not forward.
     pub(super) fn forwarder_for(&self, command: &Command) -> Option<Arc<str>> {
         let forwarder = self.forwarder()?;
-        is_forwarded(command).then_some(forwarder)
+        command.is_forwarded().then_some(forwarder)
     }
 
     /// The leader as of the last refresh of the members.

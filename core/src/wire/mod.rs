@@ -1,7 +1,7 @@
 //! The messages of TiKV and PD, their frames, and the batching of streams. For drivers, and for
 //! callers that send a request of their own.
 
-// command/         requests and responses: their table, policy, encoding and keyspace prefixes
+// command/         requests and responses: their table, properties, encoding and keyspace prefixes
 // context          the context of a request to a store
 // http             the requests and responses of PD's HTTP API
 // support          the features of each version of TiKV and PD

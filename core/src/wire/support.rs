@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use semver::Version;
-use tikv_proto::kvrpcpb::{Mutation, Op};
 
 use super::command::Command;
 use crate::base::{Error, Feature, Unsupported};
@@ -138,7 +137,7 @@ impl Missing {
         if self == Missing::default() {
             return None;
         }
-        self.features().find(|feature| uses(command, *feature))
+        self.features().find(|feature| command.uses(*feature))
     }
 }
 
@@ -169,35 +168,6 @@ impl AtomicMissing {
     pub(crate) fn add(&self, missing: Missing) {
         self.0.fetch_or(missing.0, Ordering::AcqRel);
     }
-}
-
-fn uses(command: &Command, feature: Feature) -> bool {
-    match (feature, command) {
-        (Feature::MinimumVersion, _) => true,
-        (Feature::SharedLocks, Command::PessimisticLock(request)) => {
-            has_shared_lock(&request.mutations)
-        }
-        (Feature::SharedLocks, Command::Prewrite(request)) => has_shared_lock(&request.mutations),
-        (Feature::SharedLocks, Command::Flush(request)) => has_shared_lock(&request.mutations),
-        (Feature::ReadCommitTimestamps, Command::Get(request)) => request.need_commit_ts,
-        (Feature::ReadCommitTimestamps, Command::BatchGet(request)) => request.need_commit_ts,
-        (Feature::PipelinedTransactions, Command::Flush(_) | Command::BroadcastTxnStatus(_)) => {
-            true
-        }
-        (Feature::CompareAndDelete, Command::RawCompareAndSwap(request)) => request.delete,
-        (
-            Feature::CoprocessorLimits,
-            Command::Coprocessor(request) | Command::CoprocessorStream(request),
-        ) => request.max_keys_read != 0 || request.paging_size_bytes != 0,
-        _ => false,
-    }
-}
-
-/// Whether any of the mutations needs [`Feature::SharedLocks`].
-pub(crate) fn has_shared_lock(mutations: &[Mutation]) -> bool {
-    let is_shared =
-        |item: &Mutation| matches!(item.op(), Op::SharedLock | Op::SharedPessimisticLock);
-    mutations.iter().any(is_shared)
 }
 
 /// The methods that PD's leader has rejected as unimplemented. Only reads and the barriers of
@@ -268,6 +238,7 @@ pub(crate) fn unsupported_by_pd(feature: Feature, url: &str) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use tikv_proto::kvrpcpb::{Mutation, Op};
     use tikv_proto::{coprocessor, kvrpcpb};
 
     use super::Feature::{

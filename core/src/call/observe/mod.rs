@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use tikv_proto::kvrpcpb;
 
 use self::accounting::Attribution;
 pub(crate) use self::accounting::TxnStage;
@@ -32,7 +31,7 @@ use crate::telemetry::metrics::{
 };
 use crate::telemetry::stats::{ServerStats, Stats};
 use crate::wire::command::RequestEncoder;
-use crate::wire::{Command, RegionResponse, Response};
+use crate::wire::{RegionResponse, Response};
 
 /// The interceptors and statistics of a caller.
 #[derive(Clone, Default)]
@@ -196,7 +195,7 @@ impl<'a> Call<'a> {
 
     /// Reports the trace events of a request that has ended, and adds it to the call's span.
     fn trace_request(&self, rpc: &Rpc<'_>, ended: &EndedRequest<'_>, message: Option<&Response>) {
-        if let Some(details) = message.and_then(exec_details) {
+        if let Some(details) = message.and_then(Response::exec_details) {
             traces::on_details(self.io, rpc, details);
         }
         traces::on_ended(self.io, rpc, ended.time, ended.failure(), message);
@@ -297,7 +296,7 @@ impl<'a> Call<'a> {
     fn describe(&self, rpc: &Rpc<'_>) -> RequestInfo {
         RequestInfo {
             command: rpc.command.label(),
-            start_ts: start_ts(rpc.command).map(Timestamp::from_u64),
+            start_ts: rpc.command.start_ts().map(Timestamp::from_u64),
             region: rpc.region(),
             store: rpc.to.store_id().unwrap_or(PD_STORE_ID),
             address: rpc.to.address().clone(),
@@ -325,7 +324,8 @@ fn accounted_stream(
         let server = if is_first {
             server_stats(response, false)
         } else {
-            exec_details(response)
+            response
+                .exec_details()
                 .map(ServerStats::from)
                 .unwrap_or_default()
         };
@@ -367,7 +367,7 @@ fn read_from(rpc: &Rpc<'_>) -> Option<ReadFrom> {
 }
 
 fn server_stats(response: &Response, is_write: bool) -> ServerStats {
-    let Some(details) = exec_details(response) else {
+    let Some(details) = response.exec_details() else {
         return ServerStats::default();
     };
     let mut stats = ServerStats::from(details);
@@ -395,50 +395,4 @@ fn label(error: &TransportError) -> &'static str {
         TransportError::Refused(_) => "refused",
         TransportError::Closed { .. } => "closed",
     }
-}
-
-/// The version that a request reads, or the start timestamp of the transaction that it is about.
-fn start_ts(command: &Command) -> Option<u64> {
-    Some(match command {
-        Command::Get(request) => request.version,
-        Command::BatchGet(request) => request.version,
-        Command::Scan(request) => request.version,
-        Command::Coprocessor(request) | Command::CoprocessorStream(request) => request.start_ts,
-        Command::BufferBatchGet(request) => request.version,
-        Command::Flush(request) => request.start_ts,
-        Command::Prewrite(request) => request.start_version,
-        Command::Commit(request) => request.start_version,
-        Command::BatchRollback(request) => request.start_version,
-        Command::TxnHeartBeat(request) => request.start_version,
-        Command::CheckTxnStatus(request) => request.lock_ts,
-        Command::CheckSecondaryLocks(request) => request.start_version,
-        Command::ResolveLock(request) => request.start_version,
-        Command::PessimisticLock(request) => request.start_version,
-        Command::PessimisticRollback(request) => request.start_version,
-        _ => return None,
-    })
-}
-
-/// The execution details that TiKV reports for a request.
-fn exec_details(response: &Response) -> Option<&kvrpcpb::ExecDetailsV2> {
-    let details = match response {
-        Response::Get(response) => &response.exec_details_v2,
-        Response::BatchGet(response) => &response.exec_details_v2,
-        Response::Coprocessor(response) => &response.exec_details_v2,
-        Response::CoprocessorStream(response) => &response.exec_details_v2,
-        Response::BufferBatchGet(response) => &response.exec_details_v2,
-        Response::Flush(response) => &response.exec_details_v2,
-        Response::Prewrite(response) => &response.exec_details_v2,
-        Response::Commit(response) => &response.exec_details_v2,
-        Response::BatchRollback(response) => &response.exec_details_v2,
-        Response::TxnHeartBeat(response) => &response.exec_details_v2,
-        Response::CheckTxnStatus(response) => &response.exec_details_v2,
-        Response::CheckSecondaryLocks(response) => &response.exec_details_v2,
-        Response::ResolveLock(response) => &response.exec_details_v2,
-        Response::ScanLock(response) => &response.exec_details_v2,
-        Response::PessimisticLock(response) => &response.exec_details_v2,
-        Response::PessimisticRollback(response) => &response.exec_details_v2,
-        _ => return None,
-    };
-    details.as_deref()
 }

@@ -6,6 +6,7 @@ use super::*;
 use crate::api::TransactionClient;
 use crate::base::{Error, Mutex, ProtocolConfig, Timestamp};
 use crate::driver::test_driver::{TestDriver, one_region};
+use crate::wire::Command;
 
 type Log = Arc<Mutex<Vec<String>>>;
 

@@ -42,30 +42,10 @@ pub(crate) enum RequestWork {
 impl RequestWork {
     /// The work of a request to a region with this number of replicas.
     pub(crate) fn of(command: &Command, replicas: usize) -> Self {
-        let keys_len = |keys: &[bytes::Bytes]| keys.iter().map(|key| key.len()).sum::<usize>();
-        let mutations_len = |mutations: &[kvrpcpb::Mutation]| {
-            let lengths = mutations.iter().map(|it| it.key.len() + it.value.len());
-            lengths.sum::<usize>()
-        };
-        let bytes = match command {
-            command if command.is_read() => return RequestWork::Read,
-            Command::Prewrite(request) => {
-                let lock_len = request.primary_lock.len() + keys_len(&request.secondaries);
-                mutations_len(&request.mutations) + lock_len
-            }
-            Command::Flush(request) => {
-                mutations_len(&request.mutations) + request.primary_key.len()
-            }
-            Command::Commit(request) => keys_len(&request.keys),
-            Command::RawPut(request) => request.key.len() + request.value.len(),
-            Command::RawCompareAndSwap(request) => request.key.len() + request.value.len(),
-            Command::RawBatchPut(request) => {
-                let lengths = request.pairs.iter().map(|it| it.key.len() + it.value.len());
-                lengths.sum()
-            }
-            // The size of other writes is negligible.
-            _ => 0,
-        };
+        if command.is_read() {
+            return RequestWork::Read;
+        }
+        let bytes = command.written_bytes();
         RequestWork::Write { bytes, replicas }
     }
 }

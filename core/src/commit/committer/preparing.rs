@@ -18,7 +18,7 @@ use crate::dispatch::presplit;
 use crate::telemetry::metrics::Measure;
 use crate::txn::lock::heartbeat::PrimaryLock;
 use crate::txn::lock::ttl::lock_ttl_ms;
-use crate::wire::support::has_shared_lock;
+use crate::wire::command::has_shared_lock;
 
 /// The result of a commit's preparation.
 pub(super) struct PrewritePlan {

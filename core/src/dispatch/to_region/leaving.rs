@@ -7,6 +7,7 @@ use crate::cluster::{CHECK_INTERVAL, OVERDUE};
 use crate::driver::perform::{DROPPED_LATE, OVERDUE_AFTER};
 use crate::plant;
 use crate::wire::Command;
+use crate::wire::command::WhenOverdue;
 
 /// Most connections open within this time, so that they cause no check.
 const CONNECT_TIME: Duration = Duration::from_millis(200);
@@ -18,23 +19,6 @@ const CHECK_WAIT_MARGIN: Duration = Duration::from_millis(10);
 /// If an attempt ends within this multiple of its wait for a check, the wait counts as the cause
 /// of its timeout or cancellation.
 const LOST_TIME_FACTOR: u32 = 10;
-
-/// The conditions under which a request that may have been sent is also sent to another store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum WhenOverdue {
-    /// The request is never resent. The second execution of a raw write could overwrite a later
-    /// one.
-    Stays,
-    /// The request is resent once another store leads. It is cheap, and a second execution changes
-    /// nothing.
-    FollowsLeader,
-    /// As `FollowsLeader`, but the request is overdue only after the time for which TiKV lets it
-    /// wait for a lock.
-    FollowsLeaderAfterWait,
-    /// The request is resent only if its store is out of service. The read may be expensive, and a
-    /// former leader completes a read that it has begun.
-    LeavesUnresponsive,
-}
 
 /// The state of the last attempt. It decides whether the end of the request starts a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,16 +108,9 @@ pub(super) fn time_for_check(expected: Duration, left: Duration) -> Option<Durat
 impl WhenOverdue {
     #[inline]
     pub(super) fn of(command: &Command) -> Self {
-        match command {
-            Command::PessimisticLock(_) => Self::FollowsLeaderAfterWait,
-            Command::Get(_)
-            | Command::RawGet(_)
-            | Command::RawGetKeyTtl(_)
-            | Command::Prewrite(_)
-            | Command::Flush(_) => Self::FollowsLeader,
-            _ if command.maintains_locks() => Self::FollowsLeader,
-            _ if command.is_read() => Self::LeavesUnresponsive,
-            _ => plant!(ResendRawWrites => Self::FollowsLeader, else Self::Stays),
+        match command.when_overdue() {
+            Self::Stays => plant!(ResendRawWrites => Self::FollowsLeader, else Self::Stays),
+            other => other,
         }
     }
 
@@ -212,27 +189,6 @@ impl LastAttempt {
 mod tests {
     use super::WhenOverdue::*;
     use super::*;
-
-    #[test]
-    fn an_overdue_request_is_resent_only_if_it_may_be_executed_twice() {
-        for (command, expected) in [
-            (Command::Get(Default::default()), FollowsLeader),
-            (Command::Prewrite(Default::default()), FollowsLeader),
-            (Command::Commit(Default::default()), FollowsLeader),
-            (
-                Command::PessimisticLock(Default::default()),
-                FollowsLeaderAfterWait,
-            ),
-            (Command::Scan(Default::default()), LeavesUnresponsive),
-            (Command::Coprocessor(Default::default()), LeavesUnresponsive),
-            (Command::RawPut(Default::default()), Stays),
-            (Command::RawBatchDelete(Default::default()), Stays),
-            (Command::RawCompareAndSwap(Default::default()), Stays),
-            (Command::DeleteRange(Default::default()), Stays),
-        ] {
-            assert_eq!(WhenOverdue::of(&command), expected, "{}", command.label());
-        }
-    }
 
     #[test]
     fn a_request_waits_only_for_a_check_that_ends_soon() {

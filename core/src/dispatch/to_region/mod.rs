@@ -21,11 +21,11 @@ use std::time::Duration;
 
 use tikv_proto::errorpb;
 
-use self::leaving::{LastAttempt, WhenOverdue};
+use self::leaving::LastAttempt;
 use self::reroute::{BetterRoute, BusyWaitEnd};
 use super::concurrency::feed_slot;
 use super::measure;
-use super::request::{RequestKind, SendOptions, SendOutcome, Sent};
+use super::request::{SendOptions, SendOutcome, Sent};
 use crate::backoff::Service;
 use crate::base::error::limit;
 use crate::base::{Counted, Error, Instant, Mutex, Result, TransportError, Why, boxed};
@@ -38,7 +38,7 @@ use crate::replica::{self, SelectedReplica, Selector};
 use crate::routing::{CachedRegion, StoreEntry};
 use crate::task::{BytePermit, join_all, until};
 use crate::telemetry::metrics::RoutingMeasure;
-use crate::wire::command::RequestEncoder;
+use crate::wire::command::{RequestEncoder, RequestKind, WhenOverdue};
 use crate::wire::context::{AttemptContext, RequestContext};
 use crate::wire::{Command, RegionResponse, Response, TikvRequest};
 

@@ -14,7 +14,7 @@ use futures_util::future::{BoxFuture, Either, OptionFuture, join, select};
 use tikv_proto::metapb;
 
 use super::Attempts;
-use super::leaving::{self, AfterAttempt, Checks, LastAttempt, RouteFacts, StallStep, WhenOverdue};
+use super::leaving::{self, AfterAttempt, Checks, LastAttempt, RouteFacts, StallStep};
 use crate::base::{BackoffKind, Counted, Error, Instant, Key, Result, Why, boxed};
 use crate::call::Call;
 use crate::cluster::{CHECK_INTERVAL, ReadKind, ReadTest, RequestedCheck, StalledRoute};
@@ -27,6 +27,7 @@ use crate::replica::AttemptRoute;
 use crate::routing::{CachedRegion, InvalidReason, Liveness, StoreEntry};
 use crate::task::{sleep, until};
 use crate::wire::Command;
+use crate::wire::command::WhenOverdue;
 
 /// A store that needs this long only to name another leader is suspected.
 const SLOW_HINT_TIME: Duration = Duration::from_millis(150);

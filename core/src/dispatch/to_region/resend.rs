@@ -160,7 +160,7 @@ impl Attempts<'_> {
         let mut options = self.options.clone();
         options.is_retry = true;
         let original = self.selector.region();
-        let keys = keys_of(&command).into_iter();
+        let keys = command.movable_keys().into_iter();
         let keys = Vec::from_iter(keys.map(|key| self.without_prefix(key)));
         let can_serve = |region: &CachedRegion| {
             let is_same = region.id() == original.id() && region.range() == original.range();
@@ -217,24 +217,6 @@ fn is_prewrite_with_errors(outcome: &Result<SendOutcome<Response>>) -> bool {
     match outcome {
         Ok(SendOutcome::Response(Response::Prewrite(response))) => !response.errors.is_empty(),
         _ => false,
-    }
-}
-
-/// The keys of a request that does the same in any region that holds them; none for other requests.
-fn keys_of(command: &Command) -> Vec<&Bytes> {
-    match command {
-        Command::Get(get) => vec![&get.key],
-        Command::RawGet(get) => vec![&get.key],
-        Command::CheckTxnStatus(check) => vec![&check.primary_key],
-        Command::TxnHeartBeat(beat) => vec![&beat.primary_lock],
-        Command::Commit(commit) => commit.keys.iter().collect(),
-        Command::BatchRollback(rollback) => rollback.keys.iter().collect(),
-        Command::CheckSecondaryLocks(check) => check.keys.iter().collect(),
-        Command::PessimisticRollback(rollback) => rollback.keys.iter().collect(),
-        Command::ResolveLock(resolve) => resolve.keys.iter().collect(),
-        Command::Prewrite(prewrite) => prewrite.mutations.iter().map(|it| &it.key).collect(),
-        Command::PessimisticLock(lock) => lock.mutations.iter().map(|it| &it.key).collect(),
-        _ => Vec::new(),
     }
 }
 

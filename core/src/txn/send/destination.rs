@@ -2,7 +2,6 @@
 
 use tikv_proto::metapb;
 
-use super::properties::is_paged;
 use super::ranges::{ranges_max, would_widen};
 use crate::base::{Error, Key, KeyRange, Result};
 use crate::dispatch::CheckedStore;
@@ -100,6 +99,14 @@ pub(super) fn check_paging(command: &Command, to: &Destination, follows_pages: b
         );
     }
     Ok(())
+}
+
+/// Whether a store may stop before the end of the request's ranges.
+fn is_paged(command: &Command) -> bool {
+    let Command::Coprocessor(request) = command else {
+        return false;
+    };
+    request.paging_size != 0 || request.paging_size_bytes != 0 || request.max_keys_read != 0
 }
 
 /// The error for a command that has this problem.

@@ -4,10 +4,8 @@
 //! TiKV checks the API version of reads, writes, pessimistic locks and range deletions. It does not
 //! check that of `UnsafeDestroyRange` and of flashbacks, so the client does. Nor does it check the
 //! requests that list and resolve locks; those are left alone, since GC needs them for all
-//! keyspaces and they remove no committed data. Timestamps in the future, which crash TiKV too, are
-//! in `properties`.
-
-use tikv_proto::kvrpcpb::{Mutation, Op};
+//! keyspaces and they remove no committed data. The table in `wire::command::properties` lists the
+//! hazards of each request.
 
 use super::destination::Destination;
 use super::ranges::ranges_in;
@@ -16,42 +14,43 @@ use crate::dispatch::StoreRequirement;
 use crate::driver::Endpoint;
 use crate::routing::{Engine, Label, StoreMeta};
 use crate::wire::Command;
+use crate::wire::command::Hazard;
 
 /// Refuses a message whose content alone would crash TiKV.
 pub(super) fn check_content(command: &Command, has_keyspace: bool) -> Result<()> {
-    let is_lock =
-        |it: &Mutation| matches!(it.op(), Op::PessimisticLock | Op::SharedPessimisticLock);
-    let is_no_write = |it: &Mutation| is_lock(it) || it.op() == Op::Rollback;
-    let problem = match command {
-        // The prefix of a keyspace makes both bounds non-empty.
-        Command::UnsafeDestroyRange(request)
-            if !has_keyspace && (request.start_key.is_empty() || request.end_key.is_empty()) =>
-        {
-            "has an empty bound; set both `start_key` and `end_key`"
-        }
-        Command::Prewrite(request) if request.mutations.iter().any(is_no_write) => NO_WRITE,
-        Command::Flush(request) if request.mutations.iter().any(is_no_write) => NO_WRITE,
-        Command::PessimisticLock(request) if !request.mutations.iter().all(is_lock) => {
-            "has a mutation that is not a lock; set its `op` to `PessimisticLock`"
-        }
-        Command::ResolveLock(request) if !request.keys.is_empty() && request.start_version == 0 => {
-            "has keys but no transaction; set `start_version`"
-        }
-        // TiKV's handlers of the other types, for statistics and checksums, panic in a stream.
-        Command::CoprocessorStream(request) if request.tp != DAG => {
-            "has no plan of the type DAG; set `tp` to 103, or send a `coprocessor::Request`"
-        }
-        _ => return Ok(()),
+    // The prefix of a keyspace makes both bounds non-empty.
+    let applies = |hazard| command.has(hazard) && !(has_keyspace && hazard == Hazard::EmptyBound);
+    let Some((_, problem)) = PROBLEMS.iter().find(|(hazard, _)| applies(*hazard)) else {
+        return Ok(());
     };
     let message = format!("{} would crash TiKV: it {problem}", command.label());
     Err(Error::invalid_argument(message))
 }
 
-/// The type of a coprocessor request that has a query plan.
-const DAG: i64 = 103;
-
-const NO_WRITE: &str =
-    "has a pessimistic lock or a rollback as a mutation; set its `op` to a write or to `Lock`";
+/// The hazards in the content of a message, each with its description in an error.
+const PROBLEMS: [(Hazard, &str); 5] = [
+    (
+        Hazard::EmptyBound,
+        "has an empty bound; set both `start_key` and `end_key`",
+    ),
+    (
+        Hazard::NoWrite,
+        "has a pessimistic lock or a rollback as a mutation; set its `op` to a write or to `Lock`",
+    ),
+    (
+        Hazard::NoLock,
+        "has a mutation that is not a lock; set its `op` to `PessimisticLock`",
+    ),
+    (
+        Hazard::NoTransaction,
+        "has keys but no transaction; set `start_version`",
+    ),
+    // TiKV's handlers of the other types, for statistics and checksums, panic in a stream.
+    (
+        Hazard::NoPlan,
+        "has no plan of the type DAG; set `tp` to 103, or send a `coprocessor::Request`",
+    ),
+];
 
 /// The label of a store that serves `BatchCoprocessor` although it is not TiFlash, as the stores of
 /// `tikv-mock` do with a plugin.
@@ -61,14 +60,9 @@ const SERVES_BATCH_COPROCESSOR: (&str, &str) = ("batch-coprocessor", "true");
 /// `unimplemented!()`.
 pub(super) fn check_engine(command: &Command, store: &Endpoint, meta: &StoreMeta) -> Result<()> {
     let serves_batches = |it: &Label| (&*it.key, &*it.value) == SERVES_BATCH_COPROCESSOR;
-    let needs_tiflash = match command {
-        Command::DispatchMppTask(_)
-        | Command::CancelMppTask(_)
-        | Command::EstablishMppConnection(_) => true,
-        Command::BatchCoprocessor(_) => !meta.labels.iter().any(serves_batches),
-        _ => false,
-    };
-    if needs_tiflash && meta.engine == Engine::Tikv {
+    let is_served =
+        matches!(command, Command::BatchCoprocessor(_)) && meta.labels.iter().any(serves_batches);
+    if command.has(Hazard::NeedsTiflash) && !is_served && meta.engine == Engine::Tikv {
         // As for any server that does not have the method.
         let message = format!(
             "{} would crash TiKV, which this store runs; send it to a store with the label `engine=tiflash`",
@@ -89,19 +83,17 @@ pub(super) fn requirement_of(
     to: &Destination,
     has_keyspace: bool,
 ) -> Option<StoreRequirement> {
-    match command {
-        Command::RawGetKeyTtl(_) => Some(StoreRequirement::Ttl),
-        Command::UnsafeDestroyRange(_)
-        | Command::PrepareFlashbackToVersion(_)
-        | Command::FlashbackToVersion(_) => {
-            let is_tidb_data = match to {
-                Destination::Ranges(ranges) => ranges.iter().all(is_tidb_range),
-                _ => ranges_in(command).iter().all(is_tidb_range),
-            };
-            (has_keyspace || !is_tidb_data).then_some(StoreRequirement::ApiVersion)
-        }
-        _ => None,
+    if command.has(Hazard::NeedsTtl) {
+        return Some(StoreRequirement::Ttl);
     }
+    if !command.has(Hazard::NeedsApiVersion) {
+        return None;
+    }
+    let is_tidb_data = match to {
+        Destination::Ranges(ranges) => ranges.iter().all(is_tidb_range),
+        _ => ranges_in(command).iter().all(is_tidb_range),
+    };
+    (has_keyspace || !is_tidb_data).then_some(StoreRequirement::ApiVersion)
 }
 
 /// Whether a range has only keys of TiDB, which needs no keyspace for them with API v2.
@@ -112,7 +104,7 @@ fn is_tidb_range(range: &KeyRange) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use tikv_proto::kvrpcpb;
+    use tikv_proto::kvrpcpb::{self, Mutation, Op};
 
     use super::*;
 

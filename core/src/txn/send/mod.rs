@@ -6,7 +6,6 @@
 //! | `destination` | the destinations, and the messages that each supports |
 //! | `hazards` | checks for messages that crash TiKV or destroy the data of other clients |
 //! | `pages` | the position of a paged coprocessor request |
-//! | `properties` | the timestamps of a message, and whether it may be retried |
 //! | `ranges` | the key ranges in a message |
 //! | `streams` | requests that have a stream of responses |
 //! | `tiflash` | failover among the replicas on TiFlash |
@@ -14,7 +13,6 @@
 mod destination;
 mod hazards;
 mod pages;
-mod properties;
 mod ranges;
 mod streams;
 mod tiflash;
@@ -34,7 +32,6 @@ use self::destination::{check, check_paging};
 use self::hazards::{check_content, check_engine, requirement_of};
 use self::pages::Pages;
 pub(crate) use self::pages::ScanOrder;
-use self::properties::{kind_of, newest_of, undetermined_of, version_of};
 use self::ranges::{ranges_max, with_ranges};
 use super::lock::TxnLock;
 use super::lock::verdict::{LockCaller, ReadScope};
@@ -146,7 +143,13 @@ impl Sender {
                 self.command.label()
             )));
         }
-        reads.check(version_of(&self.command).unwrap_or(Timestamp::MAX))
+        reads.check(self.version().unwrap_or(Timestamp::MAX))
+    }
+
+    /// The version that the request reads, unless it is the latest.
+    fn version(&self) -> Option<Timestamp> {
+        let version = Timestamp::from_u64(self.command.read_version());
+        (!version.is_zero() && version != Timestamp::MAX).then_some(version)
     }
 
     fn has_keyspace(&self) -> bool {
@@ -391,7 +394,7 @@ impl Sender {
         request: impl Fn(&CachedRegion) -> Command + Sync,
     ) -> Result<(Arc<CachedRegion>, Reply<Response>)> {
         let cluster = &self.handle.cluster;
-        let mut options = SendOptions::new(kind_of(&self.command));
+        let mut options = SendOptions::new(self.command.kind());
         options.is_batched =
             matches!(&self.command, Command::Coprocessor(request) if !request.tasks.is_empty());
         call.keep_details();
@@ -435,16 +438,16 @@ impl Sender {
 
     /// Checks that PD has reached the timestamps of the request, and requests the safe point.
     async fn prepare_timestamps(&self, call: &mut Call<'_>) -> Result<()> {
-        let newest = newest_of(&self.command);
+        let newest = self.command.newest_timestamp();
         self.services.check_reached(call, newest).await?;
-        if let Some(version) = version_of(&self.command) {
+        if let Some(version) = self.version() {
             self.services.prepare_safe_point(call, version);
         }
         Ok(())
     }
 
     async fn check_safe_point(&self, call: &Call<'_>) -> Result<()> {
-        if let Some(version) = version_of(&self.command) {
+        if let Some(version) = self.version() {
             self.services.check_safe_point(call, version).await?;
         }
         Ok(())
@@ -482,7 +485,7 @@ impl Sender {
     /// The error of a failed request, which is undetermined if it may have decided a write.
     fn error(&self, failed: Failed) -> Error {
         if failed.may_be_applied
-            && let Some((start_ts, commit_ts)) = undetermined_of(&self.command)
+            && let Some((start_ts, commit_ts)) = self.command.undetermined_timestamps()
         {
             let undetermined = Undetermined::new(start_ts, commit_ts, failed.error);
             return Error::Undetermined(Box::new(undetermined));

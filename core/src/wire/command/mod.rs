@@ -1,5 +1,5 @@
 //! The table of all requests, each with its gRPC method, its field in the BatchCommands stream and
-//! its response. The rules that depend on the kind of request are in `policy`.
+//! its response. The rules that depend on the kind of request are in `properties`.
 //!
 //! A [`Command`] is the body of a request without its context (region, epoch and peer). The body is
 //! built once and shared by all attempts; each attempt's context is encoded in front of it.
@@ -9,12 +9,10 @@ mod decoding;
 mod encoding;
 mod health;
 mod keys;
-mod named_keys;
+mod metadata;
 mod pd;
-mod policy;
-mod refusals;
+mod properties;
 mod rows;
-mod timeouts;
 
 use bytes::{BufMut, Bytes};
 use prost::Message;
@@ -29,6 +27,7 @@ pub use self::encoding::encode_request;
 pub use self::health::{HealthCheckRequest, HealthCheckResponse, ServingStatus};
 pub use self::pd::{EtcdRangeRequest, EtcdRangeResponse, PdRequest};
 use self::pd::{RequestHeader, header_error};
+pub(crate) use self::properties::{Hazard, RequestKind, WhenOverdue, has_shared_lock};
 pub(crate) use self::rows::EncodedRows;
 
 /// A request to a store, with its response type: a message, or any [`Command`].
@@ -356,6 +355,14 @@ macro_rules! catalogue {
                 }
             }
         }
+
+        /// The gRPC paths of all requests.
+        #[cfg(test)]
+        const PATHS: &[&str] = &[
+            $( concat!("/", $service, "/", $method), )*
+            $( $pd_path, )*
+            $( $other_path, )*
+        ];
 
         /// All requests to PD, as a pattern.
         macro_rules! pd_command {
