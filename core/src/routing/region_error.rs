@@ -3,8 +3,10 @@
 //! [`RegionError::classify`] decodes an error and [`judge`] decides. `replica/selector.rs` and
 //! `dispatch::to_region` apply the verdict. No I/O, no clock, no loop; the table in
 //! `tests/region_error.rs` is the specification. A new error needs a variant, a branch in
-//! `classify` and a row in that table; the compiler finds the other matches, except for the default
-//! of `relocation_backoff`. (client-go: `RegionRequestSender.onRegionError`, `onSendFail`)
+//! `classify` and a row in that table; the compiler finds the other matches. It does not find the
+//! default of `relocation_backoff`, nor the matches on an error's label. Those are in
+//! `backoff/service.rs` and `base/error/refusal`, and in `server_words.rs` and `proto.rs` of the
+//! compatibility layer. (client-go: `RegionRequestSender.onRegionError`, `onSendFail`)
 
 use std::sync::Arc;
 use std::time::Duration;

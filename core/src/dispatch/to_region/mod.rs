@@ -221,6 +221,11 @@ impl<'a> Attempts<'a> {
         command: &Command,
         options: &'a SendOptions,
     ) -> Self {
+        debug_assert!(
+            command.kind() != RequestKind::WriteOnce || options.kind == RequestKind::WriteOnce,
+            "{} must be sent once",
+            command.label()
+        );
         let call_options = call.options();
         let mut replicas = replica::SelectorOptions::default();
         let mut read_version = 0;

@@ -182,9 +182,6 @@ impl Command {
             Keys::One(_) | Keys::List(_) | Keys::Mutations(_) | Keys::Pairs(_) => true,
             Keys::Unnamed | Keys::Range(_) | Keys::Ranges(..) | Keys::PlanRanges(_) => false,
         };
-        if matches!(self, Command::Flush(_) | Command::RawGetKeyTtl(_)) {
-            return Vec::new();
-        }
         if follows_leader && names_each_key {
             self.keys().collect()
         } else {

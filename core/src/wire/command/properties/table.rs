@@ -146,9 +146,9 @@ properties! {
             error: [Key error], snapshot: true, details: [exec_details_v2],
         }
         Cleanup(it) {
-            kind: Write, locks: Untouched, overdue: Stays, streamed: false, keys: One(&it.key),
+            kind: Write, locks: Maintains, overdue: FollowsLeader, streamed: false, keys: One(&it.key),
             rows: [],
-            start_ts: None, max_ts: Exact(newest_of([it.start_version])), commits: None, needs: [],
+            start_ts: Some(it.start_version), max_ts: Exact(newest_of([it.start_version])), commits: None, needs: [],
             hazards: [], written: 0,
             error: [Key error], snapshot: true, details: [],
         }
@@ -265,14 +265,14 @@ properties! {
         PrepareFlashbackToVersion(it) {
             kind: Write, locks: Untouched, overdue: Stays, streamed: false,
             keys: Range(&it.start_key), rows: [],
-            start_ts: None, max_ts: Unchanged, commits: None, needs: [], hazards: [NeedsApiVersion],
+            start_ts: Some(it.start_ts), max_ts: Unchanged, commits: None, needs: [], hazards: [NeedsApiVersion],
             written: 0,
             error: [Text error], snapshot: true, details: [],
         }
         FlashbackToVersion(it) {
             kind: Write, locks: Untouched, overdue: Stays, streamed: false,
             keys: Range(&it.start_key), rows: [],
-            start_ts: None, max_ts: Unchanged, commits: None, needs: [], hazards: [NeedsApiVersion],
+            start_ts: Some(it.start_ts), max_ts: Unchanged, commits: None, needs: [], hazards: [NeedsApiVersion],
             written: 0,
             error: [Text error], snapshot: true, details: [],
         }
@@ -288,10 +288,10 @@ properties! {
             start_ts: None, max_ts: Unchanged, commits: None, needs: [], hazards: [], written: 0,
             error: [Text error], snapshot: true, details: [],
         }
-        MvccGetByStartTs(_) {
+        MvccGetByStartTs(it) {
             kind: Get, locks: Untouched, overdue: LeavesUnresponsive, streamed: false,
             keys: Unnamed, rows: [],
-            start_ts: None, max_ts: Unchanged, commits: None, needs: [], hazards: [], written: 0,
+            start_ts: Some(it.start_ts), max_ts: Unchanged, commits: None, needs: [], hazards: [], written: 0,
             error: [Text error], snapshot: true, details: [],
         }
         GetLockWaitInfo(_) {
@@ -333,7 +333,7 @@ properties! {
         BatchCoprocessor(it) {
             kind: Scan, locks: Untouched, overdue: LeavesUnresponsive, streamed: true,
             keys: Unnamed, rows: [],
-            start_ts: None, max_ts: Reads(it.start_ts), commits: None, needs: [],
+            start_ts: Some(it.start_ts), max_ts: Reads(it.start_ts), commits: None, needs: [],
             hazards: [NeedsTiflash], written: 0,
             error: [Text other_error], snapshot: false, details: [],
         }
