@@ -14,9 +14,10 @@ use crate::args::{Args, GetArgs, PutArgs, ScanArgs};
 use crate::failure::{Failure, ignore_closed_pipe, note, of_raw_write, warn};
 use crate::key::word;
 use crate::output::Output;
-use crate::scans::{next_rows, start_scan};
+use crate::scans::{next_rows, scanner};
 use crate::snapshot::snapshot;
 use crate::stream::{is_standard_error_discarded, open_stream};
+use crate::throttle::Throttle;
 use crate::value_limit::ValueLimit;
 
 /// The longest time that `get` spends on a hint about raw data.
@@ -123,20 +124,23 @@ fn write_value(path: &Path, value: &[u8]) -> Result<(), Failure> {
 pub(crate) async fn scan(args: &Args, out: Output, wanted: &ScanArgs) -> Result<(), Failure> {
     let range = wanted.range.range();
     let wants_hint = wants_raw_hint(args, wanted, &range) && io::stderr().is_terminal();
-    let mut rows = start_scan(args, range, wanted.at).await?;
+    let scanner = scanner(args, wanted.at).await?;
+    let open = |range| {
+        let scan = scanner(range);
+        if wanted.reverse { scan.reverse() } else { scan }
+    };
+    let mut rows = open(range);
     let limit = wanted.limit.filter(|_| !wanted.all);
     if let Some(limit) = limit {
         rows = rows.limit(limit);
-    }
-    if wanted.reverse {
-        rows = rows.reverse();
     }
     if wanted.keys_only || wanted.count {
         rows = rows.keys_only();
     }
     let mut count = 0;
+    let throttle = Throttle::default();
     // Not `Scan::count`, whose timeout would cover the whole range.
-    while let Some(page) = next_rows(&mut rows).await? {
+    while let Some(page) = next_rows(&mut rows, &open, &throttle).await? {
         count += page.len();
         if wanted.count {
             continue;

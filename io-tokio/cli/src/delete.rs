@@ -14,7 +14,7 @@ use crate::failure::{Failure, Interrupted, of_raw_write};
 use crate::key::word;
 use crate::output::{Output, counted};
 use crate::question::{can_ask, is_confirmed};
-use crate::scans::{next_rows, start_scan};
+use crate::scans::{past_empty_regions, scanner};
 use crate::signal::stop_signal;
 
 /// The time for the batch that is being committed at Ctrl-C, and for the removal of its locks.
@@ -71,8 +71,9 @@ async fn raw_write(
 
 /// Shows the cluster and the first key, which reveal a wrong `PD_ADDRS` or prefix, and asks.
 async fn confirm(args: &Args, prefix: &Key) -> Result<(), Failure> {
-    let scan = start_scan(args, KeyRange::prefix(prefix), None).await?;
-    let rows = next_rows(&mut scan.keys_only().limit(1)).await?;
+    let open = scanner(args, None).await?;
+    let mut scan = open(KeyRange::prefix(prefix)).keys_only().limit(1);
+    let rows = past_empty_regions(&mut scan).await?;
     let first = match rows.unwrap_or_default().first() {
         Some(row) => format!("The first one is {}", word(row.key())),
         None => "There is none now".to_owned(),

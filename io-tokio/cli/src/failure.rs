@@ -5,7 +5,8 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use anstyle::{AnsiColor, Style};
-use tikv::error::Escaped;
+use tikv::driver::Why;
+use tikv::error::{Escaped, TransportError};
 use tikv::stats::Stats;
 
 /// Why a command has failed, as it is printed.
@@ -65,6 +66,67 @@ pub(crate) fn is_temporary(failure: &Failure) -> bool {
     })
 }
 
+/// The error of a read, or the failure of a write.
+pub(crate) trait ClientFailure: From<tikv::Error> {
+    /// The client's error, also that of a raw write.
+    fn client_error(&self) -> Option<&tikv::Error>;
+
+    fn may_be_applied(&self) -> bool;
+}
+
+impl ClientFailure for tikv::Error {
+    fn client_error(&self) -> Option<&tikv::Error> {
+        Some(self)
+    }
+
+    fn may_be_applied(&self) -> bool {
+        self.is_undetermined()
+    }
+}
+
+impl ClientFailure for Failure {
+    fn client_error(&self) -> Option<&tikv::Error> {
+        let of_raw_write = self.downcast_ref().map(|UndeterminedRawWrite(error)| error);
+        of_raw_write.or(cause(self))
+    }
+
+    fn may_be_applied(&self) -> bool {
+        is_undetermined(self)
+    }
+}
+
+/// Whether the time has ended during a request to a store, so that fewer bytes might have arrived.
+pub(crate) fn may_be_too_large(error: &tikv::Error) -> bool {
+    match error {
+        tikv::Error::DeadlineExceeded(exceeded) => match &exceeded.last {
+            Some(last) => may_be_too_large(last),
+            None => matches!(exceeded.waiting_for, Why::Response | Why::CallerDeadline),
+        },
+        tikv::Error::Unavailable(unavailable) => may_be_too_large(&unavailable.last),
+        tikv::Error::Undetermined(undetermined) => may_be_too_large(&undetermined.cause),
+        tikv::Error::Transport(failure) => {
+            // A request also waits unsent, behind others that fill the link.
+            let is_cut_off = matches!(
+                failure.error,
+                TransportError::Deadline { .. }
+                    | TransportError::Broken { .. }
+                    | TransportError::Status { .. }
+            );
+            is_cut_off && failure.store.is_some() && error.is_temporary()
+        }
+        _ => false,
+    }
+}
+
+/// The words to append to a failure that a slow link may have caused. Otherwise they are empty.
+pub(crate) fn slow_link_hint(failure: &Failure) -> &'static str {
+    if failure.client_error().is_some_and(may_be_too_large) {
+        "; on a slow link, raise `--timeout`, and any time limit of a proxy"
+    } else {
+        ""
+    }
+}
+
 /// Classifies the error of a raw write. The client repeats such a write after a lost response, and
 /// its error is only that of the last attempt. So the statistics of the call have to show that
 /// there was no earlier one.
@@ -95,7 +157,7 @@ pub(crate) fn report(result: Result<(), Failure>) -> ExitCode {
     let Err(failure) = ignore_closed_pipe(result) else {
         return ExitCode::SUCCESS;
     };
-    let message = with_hint(&failure, failure.is::<TargetError>());
+    let message = with_hint(&failure, failure.is::<TargetError>()) + slow_link_hint(&failure);
     print(format_args!("{ERROR}error:{ERROR:#} "), message);
     match is_undetermined(&failure) {
         true => ExitCode::from(UNDETERMINED),

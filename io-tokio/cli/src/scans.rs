@@ -1,4 +1,4 @@
-//! Starts scans, and reads those that may pass any number of empty regions.
+//! Starts scans, and reads those that may pass any number of empty regions, or a slow link.
 
 use tikv::{Error, KeyRange, KvPair, Scan};
 
@@ -6,22 +6,44 @@ use crate::args::Args;
 use crate::failure::Failure;
 use crate::snapshot::snapshot;
 use crate::start::Start;
+use crate::throttle::Throttle;
 
-/// A scan of the raw data, or of a [`snapshot`].
-pub(crate) async fn start_scan(
-    args: &Args,
-    range: KeyRange,
-    at: Option<Start>,
-) -> Result<Scan, Failure> {
+/// Starts the scan of a range.
+pub(crate) type Scanner = Box<dyn Fn(KeyRange) -> Scan>;
+
+/// The scans of the raw data, or of a [`snapshot`].
+pub(crate) async fn scanner(args: &Args, at: Option<Start>) -> Result<Scanner, Failure> {
     if args.raw {
-        return Ok(args.raw_client().await?.scan(range));
+        let client = args.raw_client().await?;
+        return Ok(Box::new(move |range| client.scan(range)));
     }
-    Ok(snapshot(&args.client().await?, at).await?.scan(range))
+    let snapshot = snapshot(&args.client().await?, at).await?;
+    Ok(Box::new(move |range| snapshot.scan(range)))
 }
 
-/// The next rows. A scan's timeout covers all regions up to a row, and a store needs time to step
-/// over deleted rows. So a timeout is an error only if the scan has not advanced.
-pub(crate) async fn next_rows(scan: &mut Scan) -> tikv::Result<Option<Vec<KvPair>>> {
+/// The next rows. After a timeout, the scan continues with smaller pages if its next key can be
+/// read. For that, `open` starts another scan of the same data, in the same direction.
+pub(crate) async fn next_rows(
+    scan: &mut Scan,
+    open: &dyn Fn(KeyRange) -> Scan,
+    throttle: &Throttle,
+) -> tikv::Result<Option<Vec<KvPair>>> {
+    let responds = async |scan: &Scan| {
+        let mut first = open(scan.remaining()).keys_only().limit(1);
+        first.try_next().await.is_ok()
+    };
+    let size = |page: &Option<Vec<KvPair>>| page.as_deref().map_or(0, page_bytes);
+    Box::pin(throttle.next_page(scan, past_empty_regions, responds, size)).await
+}
+
+pub(crate) fn page_bytes(page: &[KvPair]) -> usize {
+    let size = |pair: &KvPair| pair.key().len() + pair.value().len();
+    page.iter().map(size).sum()
+}
+
+/// A scan's timeout covers all regions up to a row, and a store needs time to step over deleted
+/// rows. So a timeout is an error only if the scan has not advanced.
+pub(crate) async fn past_empty_regions(scan: &mut Scan) -> tikv::Result<Option<Vec<KvPair>>> {
     loop {
         let before = scan.remaining();
         match scan.next_page().await {

@@ -62,7 +62,7 @@ pub(crate) struct Args {
     address_map: Vec<(String, String)>,
     /// How long connecting may take, and each call with its retries.
     ///
-    /// It limits neither the writes of `mirror`, nor `watch` after its start. Without this option, `export`, `import` and `delete --prefix` wait 10m for each call once they have started.
+    /// Raise it on a slow link. It limits neither the writes of `mirror`, nor `watch` after its start. Without this option, `export`, `import` and `delete --prefix` wait 10m for each call once they have started.
     #[arg(long, default_value = "30s", value_parser = duration, global = true)]
     pub(crate) timeout: Duration,
     #[arg(skip)]
@@ -593,6 +593,11 @@ impl Args {
             config.stores.liveness_timeout = self.probe_timeout();
         }
         config.connect_timeout = self.timeout;
+        // A row must arrive within one attempt, so a longer `--timeout` has to lengthen attempts.
+        // Half of it leaves time to repeat a request whose response was lost.
+        let attempt = Duration::from_secs(3600).min(self.timeout / 2);
+        config.requests.timeout = config.requests.timeout.max(attempt);
+        config.requests.range_timeout = config.requests.range_timeout.max(attempt);
         config.grpc.address_map = self.address_map.iter().cloned().collect();
         config.keyspace = self.keyspace.as_deref().map(Into::into);
         config.tls = tls(&self.ca, &self.cert, &self.client_key);

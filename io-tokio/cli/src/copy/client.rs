@@ -1,5 +1,6 @@
 //! The rows of a cluster, transactional or raw.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
@@ -7,7 +8,7 @@ use tikv::stats::Stats;
 use tikv::{Error, Key, KeyRange, KeyspaceCodec, KvPair, RawClient, Snapshot, Transaction};
 use tikv::{Timestamp, TransactionClient, Ttl};
 
-use super::batch::{Batch, Mutation, RESERVED, Row, Rows, unix_time};
+use super::batch::{Batch, Mutation, RESERVED, ROW_OVERHEAD, Row, Rows, unix_time};
 use super::comparison::Difference;
 use super::file::format::Kind;
 use super::records::{self, Record};
@@ -15,7 +16,8 @@ use super::{CLEAN_UP_TIME, WRITE_BACKOFF_WEIGHT, paging};
 use crate::args::Args;
 use crate::background::warn;
 use crate::failure::{Failure, of_raw_write};
-use crate::scans::next_rows;
+use crate::scans::{Scanner, past_empty_regions};
+use crate::throttle::{Done, Throttle};
 
 /// TiKV has no call that reads the TTLs of several keys.
 const TTL_READS: usize = 256;
@@ -24,7 +26,8 @@ const PROBE_TIME: Duration = Duration::from_secs(5);
 
 /// The rows of a range in a snapshot.
 pub(crate) fn rows_of(snapshot: Snapshot, range: KeyRange) -> Rows {
-    without_ttls(paging::scan(range, move |rest| snapshot.scan(rest)))
+    let open = move |rest| snapshot.scan(rest);
+    without_ttls(paging::scan(range, open, Throttle::default()))
 }
 
 fn without_ttls(pages: impl Stream<Item = tikv::Result<Vec<KvPair>>> + 'static) -> Rows {
@@ -131,24 +134,27 @@ impl Client {
     }
 
     /// The present rows of a range.
-    pub(crate) async fn scan(&self, range: KeyRange) -> tikv::Result<Rows> {
-        Ok(match self {
-            Client::Transactional(client) => rows_of(client.snapshot().await?, range),
-            // No page is read ahead, so that a value and its TTL are read at almost the same time.
-            Client::Raw { client, .. } => {
-                let client = client.clone();
-                self.with_ttls(paging::scan(range, move |rest| client.scan(rest)))
+    pub(crate) async fn scan(&self, range: KeyRange, throttle: &Throttle) -> tikv::Result<Rows> {
+        let scanner = Rc::new(self.scanner().await?);
+        // No page is read ahead, so that a value and its TTL are read at almost the same time.
+        let pages = paging::scan(range, move |rest| scanner(rest), throttle.clone());
+        Ok(self.with_ttls(pages))
+    }
+
+    async fn scanner(&self) -> tikv::Result<Scanner> {
+        Ok(match self.clone() {
+            Client::Transactional(client) => {
+                let snapshot = client.snapshot().await?;
+                Box::new(move |range| snapshot.scan(range))
             }
+            Client::Raw { client, .. } => Box::new(move |range| client.scan(range)),
         })
     }
 
     pub(crate) async fn is_empty(&self, range: KeyRange) -> tikv::Result<bool> {
-        let scan = match self {
-            Client::Transactional(client) => client.snapshot().await?.scan(range),
-            Client::Raw { client, .. } => client.scan(range),
-        };
-        let mut scan = scan.keys_only().page_size(2).prefetch(1);
-        while let Some(pairs) = next_rows(&mut scan).await? {
+        let open = self.scanner().await?;
+        let mut scan = open(range).keys_only().page_size(2).prefetch(1);
+        while let Some(pairs) = past_empty_regions(&mut scan).await? {
             if pairs.into_iter().any(|pair| row(pair).is_some()) {
                 return Ok(false);
             }
@@ -157,24 +163,33 @@ impl Client {
     }
 
     /// The present rows of the batch's span, or of its keys if it has none.
-    pub(crate) async fn current_rows(&self, batch: &Batch) -> tikv::Result<Rows> {
+    pub(crate) async fn current_rows(
+        &self,
+        batch: &Batch,
+        throttle: &Throttle,
+    ) -> tikv::Result<Rows> {
         if let Some(span) = &batch.span {
-            return self.scan(span.clone()).await;
+            return self.scan(span.clone(), throttle).await;
         }
-        Ok(self.get(batch.rows.iter().map(|row| row.key.clone()).collect()))
+        Ok(self.get(
+            batch.rows.iter().map(|row| row.key.clone()).collect(),
+            throttle,
+        ))
     }
 
     /// The present rows of keys, in their order.
-    pub(crate) fn get(&self, keys: Vec<Key>) -> Rows {
+    pub(crate) fn get(&self, keys: Vec<Key>, throttle: &Throttle) -> Rows {
         let client = self.clone();
-        self.with_ttls(paging::get(keys, async move |keys: &[Key]| {
+        let read = async move |keys: &[Key], timeout: Option<Duration>| {
+            let client = timeout.map_or_else(|| client.clone(), |it| client.with_timeout(it));
             let values = match &client {
                 Client::Transactional(client) => client.snapshot().await?.batch_get(keys).await?,
                 Client::Raw { client, .. } => client.batch_get(keys).await?,
             };
             let found = |(key, value): (&Key, Option<_>)| Some(KvPair::new(key, value?));
             Ok(keys.iter().zip(values).filter_map(found).collect())
-        }))
+        };
+        self.with_ttls(paging::get(keys, read, throttle.clone()))
     }
 
     /// Reads all TTLs of a page before it returns a row. A TTL that arrived while the consumer
@@ -184,12 +199,13 @@ impl Client {
             Client::Raw { client, has_ttl } if *has_ttl => client.clone(),
             _ => return without_ttls(pages),
         };
+        // Unlike the pages, these reads also fill the link towards the stores.
+        let throttle = Throttle::default();
         let pages = pages.and_then(move |page| {
-            let (rows, client) = (page.into_iter().filter_map(row), client.clone());
-            let reads = stream::iter(rows).map(move |row| with_ttl(client.clone(), row));
-            reads.buffered(TTL_READS).try_collect::<Vec<_>>()
+            let rows = page.into_iter().filter_map(row).collect();
+            read_ttls(client.clone(), rows, throttle.clone())
         });
-        let rows = pages.map_ok(|rows| stream::iter(rows.into_iter().flatten().map(Ok)));
+        let rows = pages.map_ok(|rows| stream::iter(rows.into_iter().map(Ok)));
         rows.try_flatten().boxed_local()
     }
 
@@ -240,6 +256,30 @@ impl Client {
         };
         written.await.map_err(|error| of_raw_write(error, &stats))
     }
+}
+
+/// The rows that still exist, with their TTLs.
+async fn read_ttls(
+    client: RawClient,
+    rows: Vec<Row>,
+    throttle: Throttle,
+) -> tikv::Result<Vec<Row>> {
+    let size = |row: &Row| row.key.len() + ROW_OVERHEAD;
+    let read = async |rows: &[Row], timeout: Option<Duration>| {
+        let client = timeout.map_or_else(|| client.clone(), |it| client.with_timeout(it));
+        let reads = stream::iter(rows).map(|row| with_ttl(client.clone(), row.clone()));
+        let result: Vec<_> = reads.buffered(TTL_READS).try_collect().await?;
+        let bytes = rows.iter().map(size).sum();
+        Ok::<_, Error>(Done { result, bytes })
+    };
+    let mut found = Vec::new();
+    while found.len() < rows.len() {
+        let (_, part) = throttle
+            .next_step(&rows[found.len()..], size, &read)
+            .await?;
+        found.extend(part);
+    }
+    Ok(found.into_iter().flatten().collect())
 }
 
 /// Returns `None` for a row that has expired or was deleted since it was read.

@@ -5,7 +5,7 @@ use std::iter::Peekable;
 use futures_util::TryStreamExt;
 use tikv::Key;
 
-use super::batch::{Mutation, Row, Rows, unix_time};
+use super::batch::{Mutation, ROW_OVERHEAD, Row, Rows, unix_time};
 
 /// TTLs are relative, so the time of a request and its retries moves an expiry. In seconds.
 pub(crate) const EXPIRY_TOLERANCE: u64 = 60;
@@ -30,6 +30,11 @@ impl Difference {
     pub(crate) fn mutation(&self) -> Mutation {
         let value = self.wanted().map(|row| row.value.clone());
         (self.key().clone(), value)
+    }
+
+    /// The bytes that its write counts for.
+    pub(crate) fn size(&self) -> usize {
+        self.wanted().map_or(self.key().len(), Row::size) + ROW_OVERHEAD
     }
 
     /// Whether writing it replaces or deletes a value.

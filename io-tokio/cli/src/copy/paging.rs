@@ -3,10 +3,13 @@
 //! The clients of the commands refuse a large response (`grpc.max_read_bytes`). Its rows are then
 //! read again in smaller requests.
 
+use std::time::Duration;
+
 use futures_util::{Stream, stream};
 use tikv::{Error, Key, KeyRange, KvPair, Scan};
 
-use crate::scans::next_rows;
+use crate::scans::{next_rows, page_bytes};
+use crate::throttle::{Done, Throttle};
 
 /// The rows of a request after the first response that was too large.
 const SMALL_PAGE_ROWS: u32 = 16;
@@ -16,27 +19,27 @@ const GROWING_PAGE_BYTES: usize = 1 << 20;
 /// The most rows of a page that the library sizes. Pages stay small for so many rows, which
 /// includes those that were too large. So a store does not build that response again.
 const FULL_PAGE_ROWS: usize = 4096;
+/// The size that is assumed for a row before any has been read by its key.
+const UNKNOWN_ROW_BYTES: usize = 1 << 20;
 
 /// The pages of a range. No page is read ahead.
 pub(crate) fn scan(
     range: KeyRange,
     open: impl Fn(KeyRange) -> Scan + Clone,
+    throttle: Throttle,
 ) -> impl Stream<Item = tikv::Result<Vec<KvPair>>> {
     let start = (open(range).prefetch(0), PageLimit::default());
     stream::try_unfold(start, move |(mut scan, mut limit)| {
         let open = open.clone();
+        let throttle = throttle.clone();
         async move {
             loop {
-                let (before, read) = (limit.rows, next_rows(&mut scan).await);
+                let before = limit.rows;
+                let read = next_rows(&mut scan, &open, &throttle).await;
                 let page = match read {
                     Ok(None) => return Ok(None),
                     Ok(Some(page)) => {
-                        limit.on_page(
-                            page.len(),
-                            page.iter()
-                                .map(|it| it.key().len() + it.value().len())
-                                .sum(),
-                        );
+                        limit.on_page(page.len(), page_bytes(&page));
                         Some(page)
                     }
                     Err(error) => {
@@ -80,24 +83,67 @@ impl PageLimit {
     }
 }
 
-/// The rows of the keys that exist, in pages.
+/// The rows of the keys that exist, in pages. `read` also gets the timeout that replaces its own.
 pub(crate) fn get(
     keys: Vec<Key>,
-    read: impl AsyncFn(&[Key]) -> tikv::Result<Vec<KvPair>>,
+    read: impl AsyncFn(&[Key], Option<Duration>) -> tikv::Result<Vec<KvPair>>,
+    throttle: Throttle,
 ) -> impl Stream<Item = tikv::Result<Vec<KvPair>>> {
-    stream::try_unfold(
-        (keys, read, 0, None),
-        async |(keys, read, start, mut limit)| {
-            while start < keys.len() {
-                let end = limit.map_or(keys.len(), |rows| keys.len().min(start + rows as usize));
-                match read(&keys[start..end]).await {
-                    Ok(page) => return Ok(Some((page, (keys, read, end, limit)))),
-                    Err(error) => limit = Some(fewer_rows(limit, error)?),
+    let gets = Gets {
+        keys,
+        start: 0,
+        rows_max: None,
+        row_bytes: UNKNOWN_ROW_BYTES,
+        throttle,
+    };
+    stream::try_unfold((gets, read), async |(mut gets, read)| {
+        let page = gets.next_page(&read).await?;
+        Ok(page.map(|page| (page, (gets, read))))
+    })
+}
+
+struct Gets {
+    keys: Vec<Key>,
+    /// The index of the next key.
+    start: usize,
+    /// Set after a response that was too large.
+    rows_max: Option<u32>,
+    /// The expected size of the next rows.
+    row_bytes: usize,
+    throttle: Throttle,
+}
+
+impl Gets {
+    async fn next_page(
+        &mut self,
+        read: &impl AsyncFn(&[Key], Option<Duration>) -> tikv::Result<Vec<KvPair>>,
+    ) -> tikv::Result<Option<Vec<KvPair>>> {
+        while self.start < self.keys.len() {
+            let rest = &self.keys[self.start..];
+            let len = self
+                .rows_max
+                .map_or(rest.len(), |rows| rest.len().min(rows as usize));
+            let size = |key: &Key| key.len() + self.row_bytes;
+            let counted = async |keys: &[Key], timeout| {
+                let page = read(keys, timeout).await?;
+                let bytes = page_bytes(&page) + keys.iter().map(|key| key.len()).sum::<usize>();
+                Ok::<_, Error>(Done {
+                    result: page,
+                    bytes,
+                })
+            };
+            match self.throttle.next_step(&rest[..len], size, &counted).await {
+                Ok((len, page)) => {
+                    self.start += len;
+                    // A few small or missing rows must not make the next page large.
+                    self.row_bytes = (page_bytes(&page) / len).max(self.row_bytes / 2);
+                    return Ok(Some(page));
                 }
+                Err(error) => self.rows_max = Some(fewer_rows(self.rows_max, error)?),
             }
-            Ok(None)
-        },
-    )
+        }
+        Ok(None)
+    }
 }
 
 /// The rows of the next request after a response that was too large. Returns any other error.

@@ -40,6 +40,7 @@ use crate::background::{note, warn};
 use crate::failure::{Failure, Interrupted, UnfinishedWrites};
 use crate::output::{Output, counted, with_strings};
 use crate::signal::stop_signal;
+use crate::throttle::Throttle;
 use crate::value_limit::RAW_BYTES_MAX;
 
 pub(crate) async fn run(args: &Args, out: Output, options: &ImportArgs) -> Result<(), Failure> {
@@ -299,7 +300,11 @@ impl Importer<'_> {
             peeked = input.peek(self.limits) => peeked?,
         };
         if let Some(Row { key, value, .. }) = first
-            && let Some(found) = self.client.get(vec![key]).try_next().await?
+            && let Some(found) = self
+                .client
+                .get(vec![key], &Throttle::default())
+                .try_next()
+                .await?
             && found.value == value
         {
             return Ok(input);

@@ -16,6 +16,7 @@ use crate::copy::file::input::{Input, Limits};
 use crate::copy::meter::Meter;
 use crate::copy::tally::Tally;
 use crate::failure::{Failure, Interrupted, is_undetermined};
+use crate::throttle::Throttle;
 
 pub(super) const BATCH_BYTES: usize = 1 << 20;
 const CONCURRENT_BATCHES: usize = 8;
@@ -81,12 +82,13 @@ impl Pass<'_> {
         on_rows: impl Fn(&[Row]),
         handle: impl AsyncFn(Vec<Difference>) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
+        let reads = Throttle::default();
         let compare = async |batch: Batch| {
             let (rows, bytes, now) = (batch.rows.len(), batch.size(), unix_time());
             let gone = batch.rows.iter().filter(|row| row.is_expired(now)).count();
             self.expired.update(|it| it + gone as u64);
             let found = match &self.client {
-                Some(client) => client.current_rows(&batch).await?,
+                Some(client) => client.current_rows(&batch, &reads).await?,
                 None => stream::empty().boxed_local(),
             };
             on_rows(&batch.rows);

@@ -1,6 +1,7 @@
 //! The writes of an import, and their retries.
 
 use std::cell::Cell;
+use std::mem::take;
 use std::time::Duration;
 
 use tikv::Error;
@@ -15,6 +16,7 @@ use crate::copy::records::Record;
 use crate::copy::tally::NoConsent;
 use crate::failure::{Failure, cause, is_temporary, is_undetermined};
 use crate::key::word;
+use crate::throttle::{Done, Throttle};
 
 /// The handling of a key that was missing, but exists when it is written.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -29,6 +31,8 @@ pub(super) struct Writer {
     existing: Existing,
     /// The time for which a write is repeated.
     timeout: Duration,
+    writes: Throttle,
+    reads: Throttle,
     written: Cell<u64>,
     deleted: Cell<u64>,
     unconfirmed: Cell<u64>,
@@ -40,6 +44,8 @@ impl Writer {
             client,
             existing,
             timeout,
+            writes: Throttle::default(),
+            reads: Throttle::default(),
             written: Cell::new(0),
             deleted: Cell::new(0),
             unconfirmed: Cell::new(0),
@@ -62,48 +68,68 @@ impl Writer {
         let is_raw = matches!(self.client, Client::Raw { .. });
         // Raw data has no batch that fails if a key exists.
         let mut may_exist = is_raw && self.existing != Existing::Replace;
-        let deadline = Instant::now().checked_add(self.timeout);
-        let puts = loop {
-            if may_exist {
+        let mut first_conflict = None;
+        let write = async |part: &[Difference], timeout: Option<Duration>| {
+            let result = self.repeat(part, timeout.unwrap_or(self.timeout)).await?;
+            let bytes = part.iter().map(Difference::size).sum();
+            Ok::<_, Failure>(Done { result, bytes })
+        };
+        loop {
+            if take(&mut may_exist) {
                 differences = self.without_present(differences).await?;
             }
-            match self.repeat(&differences).await {
+            if differences.is_empty() {
+                break;
+            }
+            match self
+                .writes
+                .next_step(&differences, Difference::size, &write)
+                .await
+            {
+                Ok((len, puts)) => {
+                    differences.drain(..len);
+                    first_conflict = None;
+                    self.written.update(|it| it + puts as u64);
+                    self.deleted.update(|it| it + (len - puts) as u64);
+                }
                 Err(failure)
                     if matches!(cause(&failure), Some(Error::KeyExists { .. }))
-                        && deadline.is_none_or(|it| Instant::now() < it) =>
+                        && first_conflict.get_or_insert_with(Instant::now).elapsed()
+                            < self.timeout =>
                 {
                     may_exist = true
                 }
-                written => break written?,
+                Err(failure) => return Err(failure),
             }
-        };
-        let deleted = differences.len() - puts;
+        }
         self.unconfirmed.update(|count| count - 1);
-        self.written.update(|it| it + puts as u64);
-        self.deleted.update(|it| it + deleted as u64);
         Ok(())
     }
 
     /// Deletes a record, which does not count as a key of the import.
     pub(super) async fn remove(&self, record: &Record) -> Result<(), Failure> {
-        self.repeat(&[Difference::Extra(record.key())])
+        self.repeat(&[Difference::Extra(record.key())], self.timeout)
             .await
             .map(drop)
     }
 
     /// Writes until that succeeds or the time is over. Writing the same rows twice does no harm.
-    async fn repeat(&self, differences: &[Difference]) -> Result<usize, Failure> {
+    async fn repeat(
+        &self,
+        differences: &[Difference],
+        timeout: Duration,
+    ) -> Result<usize, Failure> {
+        let client = self.client.with_timeout(timeout);
         let (started, mut undetermined) = (Instant::now(), None);
         loop {
-            let failure = match self
-                .client
+            let failure = match client
                 .write(differences, self.existing == Existing::Replace)
                 .await
             {
                 Err(failure) if is_temporary(&failure) => failure,
                 ended => return ended,
             };
-            if started.elapsed() + RETRY_DELAY >= self.timeout {
+            if started.elapsed() + RETRY_DELAY >= timeout {
                 return Err(undetermined.unwrap_or(failure));
             }
             warn(format_args!("retrying after an error: {failure}"));
@@ -119,9 +145,10 @@ impl Writer {
     ) -> Result<Vec<Difference>, Failure> {
         let (mut kept, missing): (Vec<_>, Vec<_>) =
             differences.into_iter().partition(Difference::destroys);
-        let found = self
-            .client
-            .get(missing.iter().map(|it| it.key().clone()).collect());
+        let found = self.client.get(
+            missing.iter().map(|it| it.key().clone()).collect(),
+            &self.reads,
+        );
         let wanted = missing.iter().filter_map(Difference::wanted).cloned();
         let mut comparison = Comparison::new(wanted.collect(), found);
         while let Some(chunk) = comparison.next_chunk().await? {

@@ -127,11 +127,8 @@ pub(super) async fn advance(
     mutations: &[Mutation],
 ) -> Result<(), Failure> {
     let advanced = target.transact(async |txn| {
-        let stored = owned(lock(&txn, &state.bounds.range()).await?, state)?;
-        if stored != *state {
-            let lost = "the target has lost writes of this mirror; repeat the command to resume \
-                        from its checkpoint";
-            return (stored == *next).then_some(()).ok_or(lost.into());
+        if is_stored(&txn, state, next).await? {
+            return Ok(());
         }
         write_in(&txn, mutations).await?;
         if state.copy_from.is_some() && next.copy_from.is_none() {
@@ -140,6 +137,38 @@ pub(super) async fn advance(
         store(&txn, &Record::Mirror(next.clone())).await
     });
     advanced.await
+}
+
+/// Returns whether a failed [`advance`] to `next` has taken effect. If not, it never will, since
+/// this writes `state` again.
+pub(super) async fn settle(
+    target: &TransactionClient,
+    state: &MirrorState,
+    next: &MirrorState,
+) -> Result<bool, Failure> {
+    let settled = target.transact(async |txn| {
+        if is_stored(&txn, state, next).await? {
+            return Ok(true);
+        }
+        store(&txn, &Record::Mirror(state.clone())).await?;
+        Ok(false)
+    });
+    settled.await
+}
+
+/// Whether the target has `next` instead of `state`. Fails if it has neither.
+async fn is_stored(
+    txn: &Transaction,
+    state: &MirrorState,
+    next: &MirrorState,
+) -> Result<bool, Failure> {
+    let stored = owned(lock(txn, &state.bounds.range()).await?, state)?;
+    if stored != *state && stored != *next {
+        let lost = "the target has lost writes of this mirror; repeat the command to resume from \
+                    its checkpoint";
+        return Err(lost.into());
+    }
+    Ok(stored != *state)
 }
 
 /// Removes the records of earlier copies at the end of a first copy.

@@ -23,9 +23,10 @@ use crate::copy::records::{self, Ended, IncompleteSource, MirrorState, Record};
 use crate::copy::tally::Tally;
 use crate::copy::text::Digits;
 use crate::copy::{RETRY_DELAY, SILENCE_MAX, WRITE_BACKOFF_WEIGHT};
-use crate::failure::{AT_SOURCE, Failure, is_temporary, of_target};
+use crate::failure::{AT_SOURCE, Failure, is_temporary, of_target, slow_link_hint};
 use crate::lease::Lease;
 use crate::output::counted;
+use crate::throttle::{StepLimit, Throttle, step_len};
 
 /// Transactions run one after the other, so they are larger than those of an import.
 const COPY_BYTES: usize = 4 << 20;
@@ -41,6 +42,8 @@ const OWNERSHIP_INTERVAL: Duration = Duration::from_secs(2);
 /// A source transaction of any size must fit into this time. The retries of each request have their
 /// own limit.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// A write that can be divided is given up after this time, and continues in smaller ones.
+const DIVISIBLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A mirror that can do without the source's records tries again after this time.
 const RECORDS_BACKOFF: Duration = Duration::from_secs(30);
 /// The longest wait for each write of the process that has taken over.
@@ -59,6 +62,20 @@ pub(crate) struct Replicator<'a> {
     followed_deletions: Cell<u64>,
     /// The time of the last write to the target.
     progressed: Cell<Instant>,
+    /// The size of the writes after one has taken too long.
+    step_limit: Cell<Option<StepLimit>>,
+}
+
+/// The changes of the source that have one commit timestamp. They are written together.
+struct Commit {
+    at: Timestamp,
+    mutations: Vec<Mutation>,
+}
+
+impl Commit {
+    fn size(&self) -> usize {
+        counted_bytes(&self.mutations)
+    }
 }
 
 impl<'a> Replicator<'a> {
@@ -73,6 +90,7 @@ impl<'a> Replicator<'a> {
             copied: RefCell::new(Tally::partial()),
             followed_deletions: Cell::new(0),
             progressed: Cell::new(Instant::now()),
+            step_limit: Cell::new(None),
         })
     }
 
@@ -226,7 +244,8 @@ impl<'a> Replicator<'a> {
         };
         lease.during(work).await?;
         // The next run expects the barrier where this one leaves it.
-        self.advance(state, state.clone(), &[], lease).await?;
+        self.advance(state, state.clone(), &[], false, lease)
+            .await?;
         match state.is_complete() {
             true => Ok(()),
             false => Err(IncompleteSource(
@@ -299,7 +318,10 @@ impl<'a> Replicator<'a> {
         let (count, bytes) = (batch.rows.len(), batch.size());
         self.link.meter.pace(bytes).await;
         let target = Client::Transactional(self.link.target.clone());
-        let found = target.current_rows(&batch).await.map_err(of_target)?;
+        let found = target
+            .current_rows(&batch, &Throttle::default())
+            .await
+            .map_err(of_target)?;
         let end = batch
             .span
             .as_ref()
@@ -311,19 +333,29 @@ impl<'a> Replicator<'a> {
             let mut copied = self.copied.borrow().clone();
             copied.add(&chunk);
             check_consent(self.options, Some(state), &copied)?;
-            let copy_from = match comparison.is_finished() {
-                true => end.cloned(),
-                false => chunk.last().map(|last| last.key().next()),
-            };
-            let mutations: Vec<_> = chunk.iter().map(Difference::mutation).collect();
-            self.advance(
-                state,
-                template.at(state.timestamp(), copy_from),
-                &mutations,
-                lease,
-            )
-            .await?;
-            self.copied.replace(copied);
+            let mut rest = &chunk[..];
+            // Even an empty chunk moves the position.
+            loop {
+                let len = step_len(self.step_limit.get(), rest.iter().map(Difference::size));
+                let part = &rest[..len];
+                let copy_from = if len == rest.len() && comparison.is_finished() {
+                    end.cloned()
+                } else {
+                    part.last().map(|last| last.key().next())
+                };
+                let next = template.at(state.timestamp(), copy_from);
+                let mutations: Vec<_> = part.iter().map(Difference::mutation).collect();
+                if self
+                    .advance(state, next, &mutations, len > 1, lease)
+                    .await?
+                {
+                    self.copied.borrow_mut().add(part);
+                    rest = &rest[len..];
+                    if rest.is_empty() {
+                        break;
+                    }
+                }
+            }
         }
         self.link.meter.add(count, bytes);
         Ok(())
@@ -347,13 +379,28 @@ impl<'a> Replicator<'a> {
             .meter
             .batch_bytes(CHANGES_BYTES.min(options.feed.max_bytes.unwrap_or(usize::MAX)));
         let (mut next_origins, mut unavailable_until) = (Instant::now(), Instant::now());
+        let mut backlog = Backlog::default();
         while !is_done(state) {
-            let first = self
-                .retry(async || Ok(feed.try_next().await?.ok_or(Error::Closed)?))
-                .await?;
-            let (changes, error) = with_backlog(first, &mut feed, limit).await;
+            if backlog.commits.is_empty() {
+                if let Some(error) = backlog.error.filter(|error| !error.is_temporary()) {
+                    return Err(error.into());
+                }
+                let first = self
+                    .retry(async || Ok(feed.try_next().await?.ok_or(Error::Closed)?))
+                    .await?;
+                backlog = with_backlog(first, &mut feed, limit).await;
+            }
+            let commits = &backlog.commits;
+            let len = step_len(self.step_limit.get(), commits.iter().map(Commit::size));
+            let checkpoint = if len == commits.len() {
+                feed.checkpoint()
+            } else {
+                commits[len - 1].at
+            };
+            let changes = commits[..len].iter().flat_map(|it| &it.mutations);
+            let changes: Vec<_> = changes.cloned().collect();
             // Each checkpoint is stored, even without changes, so that the barrier can move.
-            let mut next = state.at(feed.checkpoint(), None);
+            let mut next = state.at(checkpoint, None);
             let is_due =
                 !changes.is_empty() || state.source_incomplete || Instant::now() >= next_origins;
             if is_due && Instant::now() >= unavailable_until {
@@ -369,13 +416,13 @@ impl<'a> Replicator<'a> {
             last_read = Instant::now();
             let bytes = changes.iter().map(size).sum();
             link.meter.pace(bytes).await;
-            self.advance(state, next, &changes, lease).await?;
+            if !self.advance(state, next, &changes, len > 1, lease).await? {
+                continue;
+            }
+            backlog.commits.drain(..len);
             link.meter.add(changes.len(), bytes);
             let deletions = changes.iter().filter(|(_, value)| value.is_none()).count();
             self.followed_deletions.update(|it| it + deletions as u64);
-            if let Some(error) = error.filter(|error| !error.is_temporary() && !is_done(state)) {
-                return Err(error.into());
-            }
         }
         Ok(())
     }
@@ -404,30 +451,63 @@ impl<'a> Replicator<'a> {
         }
     }
 
-    /// Writes data together with the next state.
+    /// Writes data together with the next state. Returns `false` if a write that `is_divisible` has
+    /// taken too long. It has no effect then, and the caller continues with a smaller one.
     async fn advance(
         &self,
         state: &mut MirrorState,
         mut next: MirrorState,
         mutations: &[Mutation],
+        is_divisible: bool,
         lease: &Lease,
-    ) -> Result<(), Failure> {
+    ) -> Result<bool, Failure> {
         next.samples = samples(&state.samples, mutations);
         next.barrier = lease.stored().map(|at| Digits(at.as_u64()));
         let target = self.link.target.with_timeout(WRITE_TIMEOUT);
         let target = target.with_backoff_weight(WRITE_BACKOFF_WEIGHT);
-        self.retry(async || {
-            ownership::advance(&target, state, &next, mutations)
+        let timeout = if is_divisible {
+            DIVISIBLE_TIMEOUT
+        } else {
+            WRITE_TIMEOUT
+        };
+        let writer = target.with_timeout(timeout);
+        let bytes = counted_bytes(mutations);
+        let write = async || {
+            let started = Instant::now();
+            let written = ownership::advance(&writer, state, &next, mutations).await;
+            let took = started.elapsed();
+            match written.map_err(of_target) {
+                Ok(()) => {
+                    self.step_limit.update(|it| it?.after_step(bytes, took));
+                    Ok(true)
+                }
+                // The client gives up before its timeout if a backoff would end after that.
+                Err(failure) if is_divisible && is_temporary(&failure) && took > timeout / 2 => {
+                    self.link
+                        .meter
+                        .warn(format!("retrying after an error: {failure}"));
+                    self.step_limit
+                        .update(|it| Some(StepLimit::after_failed_step(it, bytes, took)));
+                    Ok(false)
+                }
+                Err(failure) => Err(failure),
+            }
+        };
+        // A smaller write has another next state, so this one must not be committed later.
+        let settle = async || {
+            ownership::settle(&target, state, &next)
                 .await
                 .map_err(of_target)
-        })
-        .await?;
+        };
+        if !self.retry(write).await? && !self.retry(settle).await? {
+            return Ok(false);
+        }
         lease.on_progress(next.timestamp());
         self.link.meter.add(0, 0);
         self.progressed.set(Instant::now());
         self.state.replace(Some(next.clone()));
         *state = next;
-        Ok(())
+        Ok(true)
     }
 
     /// Repeats a step after temporary errors, until the barrier would have expired.
@@ -438,9 +518,10 @@ impl<'a> Replicator<'a> {
         loop {
             match Box::pin(step()).await {
                 Err(failure) if is_temporary(&failure) && self.has_time_left() => {
+                    let hint = slow_link_hint(&failure);
                     self.link
                         .meter
-                        .warn(format!("retrying after an error: {failure}"));
+                        .warn(format!("retrying after an error: {failure}{hint}"));
                     sleep(RETRY_DELAY).await;
                 }
                 ended => return ended,
@@ -453,32 +534,47 @@ impl<'a> Replicator<'a> {
     }
 }
 
-/// The changes of a batch, and of those that are ready after it, up to about `limit` bytes. An
-/// error of the feed comes after them.
-async fn with_backlog(
-    mut batch: ChangeBatch,
-    feed: &mut ChangeFeed,
-    limit: usize,
-) -> (Vec<Mutation>, Option<Error>) {
-    let (mut changes, mut bytes, until) = (Vec::new(), 0, Instant::now() + 10 * BACKLOG_WAIT);
-    loop {
-        let new = batch
-            .changes
-            .into_iter()
-            .filter(|it| !it.key.starts_with(RESERVED));
-        changes.extend(
-            new.map(|it| (it.key, it.value))
-                .inspect(|it| bytes += size(it) + ROW_OVERHEAD),
-        );
+/// The changes that were taken from the feed, and are not written yet.
+#[derive(Default)]
+struct Backlog {
+    commits: Vec<Commit>,
+    /// The error of the feed that came after them.
+    error: Option<Error>,
+}
+
+/// The changes of a batch, and of those that are ready after it, up to about `limit` bytes.
+async fn with_backlog(mut batch: ChangeBatch, feed: &mut ChangeFeed, limit: usize) -> Backlog {
+    let mut commits = Vec::<Commit>::new();
+    let mut bytes = 0;
+    let until = Instant::now() + 10 * BACKLOG_WAIT;
+    let error = loop {
+        let changes = batch.changes.into_iter();
+        for change in changes.filter(|it| !it.key.starts_with(RESERVED)) {
+            let mutation = (change.key, change.value);
+            bytes += size(&mutation) + ROW_OVERHEAD;
+            match commits.last_mut() {
+                Some(last) if last.at == change.commit_ts => last.mutations.push(mutation),
+                _ => commits.push(Commit {
+                    at: change.commit_ts,
+                    mutations: vec![mutation],
+                }),
+            }
+        }
         if bytes == 0 || bytes >= limit || Instant::now() >= until {
-            return (changes, None);
+            break None;
         }
         match timeout(BACKLOG_WAIT, feed.try_next()).await {
             Ok(Ok(Some(next))) => batch = next,
-            Ok(Err(error)) => return (changes, Some(error)),
-            Ok(Ok(None)) | Err(_) => return (changes, None),
+            Ok(Err(error)) => break Some(error),
+            Ok(Ok(None)) | Err(_) => break None,
         }
-    }
+    };
+    Backlog { commits, error }
+}
+
+/// The bytes that a write counts for.
+fn counted_bytes(mutations: &[Mutation]) -> usize {
+    mutations.iter().map(|it| size(it) + ROW_OVERHEAD).sum()
 }
 
 fn size((key, value): &Mutation) -> usize {

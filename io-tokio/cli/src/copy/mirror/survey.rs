@@ -28,6 +28,7 @@ pub(super) async fn survey(
 ) -> Result<(Tally, u64), Failure> {
     let (mut tally, mut rows) = (Tally::default(), 0);
     while !tally.is_partial {
+        let opened = Instant::now();
         let (source, target) = snapshots().await?;
         let (mut source, mut target) = (
             rows_of(source, range.clone()),
@@ -38,6 +39,8 @@ pub(super) async fn survey(
             target.try_next().await.map_err(of_target)?,
         );
         let started = Instant::now();
+        // New scans must find the size of their pages again, which on a slow link takes timeouts.
+        let snapshot_time = SNAPSHOT_TIME.max(started - opened);
         loop {
             let (order, row) = match (&wanted, &found) {
                 (None, None) => return Ok((tally, rows)),
@@ -47,7 +50,7 @@ pub(super) async fn survey(
                 }
                 (_, Some(found)) => (Ordering::Greater, found),
             };
-            if started.elapsed() > SNAPSHOT_TIME {
+            if started.elapsed() > snapshot_time {
                 range = KeyRange::new(&row.key, range.end().cloned());
                 break;
             }

@@ -6,6 +6,7 @@ mod files;
 mod mirror;
 mod released;
 mod rows;
+mod slow_links;
 mod workloads;
 
 use std::cell::RefCell;
@@ -152,12 +153,21 @@ async fn export(
     file: &Path,
     flags: &str,
 ) -> Result<Timestamp, Failure> {
+    export_within(client, file, flags, secs(30)).await
+}
+
+async fn export_within(
+    client: &TransactionClient,
+    file: &Path,
+    flags: &str,
+    timeout: Duration,
+) -> Result<Timestamp, Failure> {
     let Command::Export(mut options) = parse(&format!("export --prefix k/ {flags}")).command else {
         unreachable!();
     };
     options.output = file.into();
     let client = Client::Transactional(client.clone());
-    let exported = super::export::export(&client, &options, secs(30), || Ok(pending()));
+    let exported = super::export::export(&client, &options, timeout, || Ok(pending()));
     Ok(Box::pin(exported).await?.timestamp)
 }
 

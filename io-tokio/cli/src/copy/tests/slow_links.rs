@@ -1,0 +1,329 @@
+//! Commands on a link that stays slow.
+//!
+//! If one row can be transferred in half of the timeout, a command ends within eight times the time of its
+//! bytes on the link, plus twelve timeouts. Otherwise its error names the option to change.
+
+use tikv::Connector;
+use tikv_mock::network::{self, Network};
+use tikv_mock::server::GrpcCluster;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::*;
+use crate::failure::slow_link_hint;
+use crate::throttle::Throttle;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, Debug)]
+enum Work {
+    Export,
+    Import,
+    /// An import into a cluster that has the rows, which it reads by range.
+    ImportAgain,
+    /// As `ImportAgain`, but it reads by key.
+    ImportWithoutHeader,
+    /// The reads of a raw export.
+    ReadTtls,
+    FirstCopy,
+    Follow,
+    Verify,
+    /// The call of `locks`, which does not continue.
+    Locks,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Condition {
+    rows: usize,
+    key_bytes: usize,
+    value_bytes: usize,
+    bytes_per_second: u64,
+    /// Whether a proxy resets all streams every three seconds.
+    has_resets: bool,
+}
+
+const LARGE_VALUES: Condition = Condition {
+    rows: 100,
+    key_bytes: 8,
+    value_bytes: 8_000,
+    bytes_per_second: 10_000,
+    has_resets: false,
+};
+const LONG_KEYS: Condition = Condition {
+    rows: 200,
+    key_bytes: 2_000,
+    value_bytes: 1,
+    ..LARGE_VALUES
+};
+const RESETS: Condition = Condition {
+    has_resets: true,
+    ..LARGE_VALUES
+};
+/// Each row fills a batch of an import, which has several batches in flight.
+const HUGE_VALUES: Condition = Condition {
+    rows: 9,
+    value_bytes: 1 << 20,
+    bytes_per_second: 600_000,
+    ..LARGE_VALUES
+};
+
+impl Condition {
+    fn rows(self) -> impl Iterator<Item = (String, String)> {
+        (0..self.rows).map(move |index| {
+            let key = format!("k/{index:04}") + &"k".repeat(self.key_bytes - 6);
+            (key, "v".repeat(self.value_bytes))
+        })
+    }
+
+    fn time_limit(self, timeout: Duration) -> Duration {
+        let bytes = self.rows * (self.key_bytes + self.value_bytes);
+        8 * secs(bytes as u64 / self.bytes_per_second) + 12 * timeout
+    }
+}
+
+/// A cluster with one store behind a slow link.
+struct SlowSite {
+    network: Network,
+    served: GrpcCluster,
+    condition: Condition,
+    timeout: Duration,
+}
+
+impl SlowSite {
+    async fn start(work: Work, condition: Condition, timeout: Duration) -> Self {
+        let network = Network::new();
+        let mut config = tikv_mock::cluster::Config::default();
+        if matches!(work, Work::ReadTtls) {
+            config.api_version = tikv::request::proto::kvrpcpb::ApiVersion::V1ttl;
+        }
+        let builder = GrpcCluster::builder()
+            .config(config)
+            .stores(1)
+            .network(&network);
+        let served = builder.start().await.unwrap();
+        let link = network::Link::default().bytes_per_second(condition.bytes_per_second);
+        let link = link.buffer_bytes(condition.bytes_per_second as usize / 4);
+        for (_, address) in served.stores() {
+            network.set_link(address, link);
+        }
+        SlowSite {
+            network,
+            served,
+            condition,
+            timeout,
+        }
+    }
+
+    fn flags(&self) -> String {
+        format!("--timeout {}s", self.timeout.as_secs())
+    }
+
+    fn config(&self) -> tikv::Config {
+        let network = self.network.clone();
+        let connector =
+            Connector::new(move |to| network.connect(to.address(), Some(to.user_timeout())));
+        let args = parse(&format!("export {}", self.flags()));
+        args.config().with_connector(connector)
+    }
+
+    async fn client(&self) -> tikv::Result<TransactionClient> {
+        let client = self.config().connect(self.served.pd_endpoints()).await?;
+        Ok(client.with_timeout(self.timeout))
+    }
+
+    async fn reset_streams(&self) {
+        loop {
+            sleep(secs(3)).await;
+            for (_, address) in self.served.stores().filter(|_| self.condition.has_resets) {
+                for connection in self.network.connections(address) {
+                    connection.reset_streams(0);
+                }
+            }
+        }
+    }
+
+    /// Does the work within the time limit, and checks its result.
+    async fn run(&self, work: Work) -> Result<(), Failure> {
+        let limit = self.condition.time_limit(self.timeout);
+        tokio::select! {
+            ended = timeout(limit, Box::pin(self.work(work))) => {
+                ended.map_err(|_| format!("not finished after {limit:?}"))?
+            }
+            () = self.reset_streams() => unreachable!(),
+        }
+    }
+
+    async fn work(&self, work: Work) -> Result<(), Failure> {
+        let (_near_cluster, near) = site(7).await;
+        let far = self.client().await?;
+        let far_cluster = self.served.cluster();
+        let direct = far_cluster.client().await?;
+        let wanted = || self.condition.rows();
+        let lines = async || {
+            near.batch_put(wanted()).await?;
+            backup(&near).await
+        };
+        match work {
+            Work::Export => {
+                direct.batch_put(wanted()).await?;
+                let folder = tempfile::tempdir()?;
+                let file = folder.path().join("f");
+                export_within(&far, &file, "", self.timeout).await?;
+                import(&near, std::fs::read(file)?, "").await?;
+            }
+            Work::Import => import(&far, lines().await?, &self.flags()).await?,
+            Work::ImportAgain => {
+                direct.batch_put(wanted()).await?;
+                let flags = self.flags() + " --overwrite";
+                import(&far, lines().await?, &flags).await?;
+            }
+            Work::ImportWithoutHeader => {
+                direct.batch_put(wanted()).await?;
+                near.batch_put(wanted()).await?;
+                let line = |(key, value)| format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}\n");
+                let lines: String = wanted().map(line).collect();
+                import(&far, lines, &(self.flags() + " --no-header --overwrite")).await?;
+            }
+            Work::ReadTtls => {
+                far_cluster.raw_client().await?.batch_put(wanted()).await?;
+                let client = self.config().connect_raw(self.served.pd_endpoints());
+                let client = Client::Raw {
+                    client: client.await?.with_timeout(self.timeout),
+                    has_ttl: true,
+                };
+                let found = client.scan(range(), &Throttle::default()).await?;
+                let found: Vec<Row> = futures_util::TryStreamExt::try_collect(found).await?;
+                assert_eq!(found.len(), self.condition.rows);
+                return Ok(());
+            }
+            Work::FirstCopy => {
+                near.batch_put(wanted()).await?;
+                mirror(&near, &far, "--once").await?;
+            }
+            Work::Follow => {
+                mirror(&near, &far, "--once").await?;
+                let all: Vec<_> = wanted().collect();
+                for pair in all.chunks(2) {
+                    near.batch_put(pair.to_vec()).await?;
+                }
+                let watch_atomicity = async {
+                    loop {
+                        sleep(secs(5)).await;
+                        let keys = direct.snapshot().await?.scan(range()).count().await?;
+                        assert_eq!(keys % 2, 0, "a part of a transaction is visible");
+                    }
+                };
+                let ended: Result<(), Failure> = tokio::select! {
+                    ended = mirror(&near, &far, "--once") => ended,
+                    failed = watch_atomicity => failed,
+                };
+                ended?;
+            }
+            Work::Verify => {
+                near.batch_put(wanted()).await?;
+                mirror(&near, &direct, "--once").await?;
+                let link = Link {
+                    source: &near,
+                    target: &far,
+                    range: range(),
+                    meter: &Meter::new("", None, false),
+                };
+                let state = checkpoint(&direct).await?.unwrap();
+                let (tally, rows) = link.compare(&state, |_| false).await?;
+                assert!(tally.is_empty() && rows == self.condition.rows as u64);
+            }
+            Work::Locks => {
+                let txn = direct.begin_with(tikv::TransactionOptions::pessimistic());
+                let txn = txn.await?;
+                txn.lock_keys(wanted().map(|(key, _)| key)).await?;
+                let before = far.current_timestamp().await?;
+                let mut locks = far.locks().scan(range()).started_before(before);
+                let mut count = 0;
+                while locks.try_next().await?.is_some() {
+                    count += 1;
+                }
+                assert_eq!(count, self.condition.rows);
+            }
+        }
+        assert!(rows(&near).await? == rows(&direct).await?);
+        Ok(())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_command_finishes_in_time_if_one_row_fits_into_the_timeout() {
+    use Work::*;
+
+    let mut failures = Vec::new();
+    for (work, conditions) in [
+        (Export, &[LONG_KEYS, RESETS][..]),
+        (Import, &[LARGE_VALUES, LONG_KEYS, HUGE_VALUES]),
+        (ImportAgain, &[RESETS, HUGE_VALUES]),
+        (ImportWithoutHeader, &[LONG_KEYS, RESETS]),
+        (ReadTtls, &[LARGE_VALUES, LONG_KEYS]),
+        (FirstCopy, &[LONG_KEYS, RESETS]),
+        (Follow, &[LARGE_VALUES, RESETS]),
+        (Verify, &[RESETS]),
+    ] {
+        for &condition in conditions {
+            let started = Instant::now();
+            let ended = SlowSite::start(work, condition, TIMEOUT)
+                .await
+                .run(work)
+                .await;
+            let case = format!("{work:?}, {condition:?}, {:.0?}", started.elapsed());
+            failures.extend(ended.err().map(|failure| format!("{case}: {failure}")));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_command_that_cannot_continue_names_the_timeout_and_a_longer_one_helps() {
+    // The row takes longer than the library's default timeouts of a request.
+    let one_row = Condition {
+        rows: 1,
+        value_bytes: 700_000,
+        ..LARGE_VALUES
+    };
+    for (work, condition) in [
+        (Work::Export, one_row),
+        (Work::Import, one_row),
+        // After resets, the client needs more than half of a short timeout for the next row.
+        (Work::Import, RESETS),
+        (Work::Locks, LONG_KEYS),
+    ] {
+        let site = SlowSite::start(work, condition, TIMEOUT).await;
+        let failure = site.run(work).await.unwrap_err();
+        let hint = slow_link_hint(&failure);
+        assert!(hint.contains("`--timeout`"), "{work:?}: {failure}");
+        let site = SlowSite::start(work, condition, secs(300)).await;
+        site.run(work).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outage_ends_a_command_within_two_timeouts() {
+    for (work, command) in [
+        (Work::ReadTtls, "RawScan"),
+        (Work::Import, "Prewrite"),
+        (Work::ImportWithoutHeader, "BatchGet"),
+    ] {
+        let condition = Condition {
+            bytes_per_second: 1 << 30,
+            value_bytes: 40_000,
+            ..LARGE_VALUES
+        };
+        let site = SlowSite::start(work, condition, TIMEOUT).await;
+        let first = std::sync::Arc::new(std::sync::OnceLock::new());
+        let noted = first.clone();
+        site.served.cluster().on_request(move |it| {
+            (it.command == command).then(|| {
+                noted.get_or_init(Instant::now);
+                tikv_mock::Failure::Delay(secs(3600))
+            })
+        });
+        site.run(work).await.unwrap_err();
+        let waited = first.get().unwrap().elapsed();
+        assert!(waited < 2 * TIMEOUT, "{work:?}: {waited:?}");
+    }
+}
