@@ -21,14 +21,14 @@
 //! | `region_lookup`, `single_lookups` | region lookups by key and range; by id |
 //! | `lookups`, `lookup_batch` | `RegionLookups`: their queues and their breaker; their batches |
 //! | `query_region` | the application's own `QueryRegion`, which is never sent |
-//! | `stores`, `keyspaces`, `resource_groups`, `scatter` | the requests for each of these |
+//! | `stores`, `keyspaces`, `metadata`, `resource_groups`, `scatter` | the requests for each of these |
 //! | `http`, `resolved` | the HTTP API; its minimum resolved timestamps |
 //! | `watch`, `watcher` | the positions of watches; their streams |
 //! | `gc`, `gc_settings` | safe points and barriers; `GcSettings`: those that apply to the client |
 //!
-//! A new request also needs a variant in `wire/command`, and an entry in `forwarding` if PD
-//! forwards it. Its handler in PD must check that the server has started: PD accepts requests
-//! before that, and a panic in a gRPC handler ends the process.
+//! A new request also needs its rows in `wire/command`. Its handler in PD must check that the
+//! server has started: PD accepts requests before that, and a panic in a gRPC handler ends the
+//! process.
 //!
 //! Tests: `cargo test --workspace --lib --test client pd::`
 
@@ -55,6 +55,7 @@ mod lookup_batch;
 mod lookups;
 mod member_queries;
 mod members;
+mod metadata;
 mod path_names;
 mod query_region;
 mod region_lookup;

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use tikv_proto::meta_storagepb;
 use tikv_proto::resource_manager::{
     DeleteResourceGroupRequest, KeyspaceIdValue, ListResourceGroupsRequest,
     PutResourceGroupRequest, ResourceGroup, TokenBucketResponse, TokenBucketsRequest,
@@ -103,19 +102,5 @@ impl PdClient {
             wanted.keyspace_id = self.group_scope();
         }
         Ok(self.call_once(call, request).await?.responses)
-    }
-
-    /// A value of PD's metadata; empty if there is none.
-    pub(crate) async fn metadata(
-        self: &Arc<Self>,
-        call: &mut Call<'_>,
-        key: &'static [u8],
-    ) -> Result<bytes::Bytes> {
-        let request = meta_storagepb::GetRequest {
-            key: key.into(),
-            ..Default::default()
-        };
-        let found = self.request(call, request).await?.kvs.into_iter().next();
-        Ok(found.map(|it| it.value).unwrap_or_default())
     }
 }

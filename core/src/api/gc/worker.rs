@@ -10,7 +10,8 @@ use crate::api::runtime::Runtime;
 use crate::base::{Error, OnDrop};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::AdminMeasure;
-use crate::txn::gc::schedule::{INTERVAL, run_if_due};
+use crate::txn::gc::claim::INTERVAL;
+use crate::txn::gc::schedule::{Schedule, run_if_due};
 
 /// The retry interval after a failed round.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -18,10 +19,10 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Collects garbage every ten minutes until it is dropped, from [`Gc::worker`]: versions older than
 /// `keep` are removed, as by [`GcRun`](super::GcRun).
 ///
-/// Any number of processes may have a worker; each round is run by one of them. If that process
-/// ends before the round is over, another one finishes the round after the next interval. A round
-/// that fails is reported to the log, and repeated a minute after its start. The client's timeout
-/// does not apply.
+/// Any number of processes may have a worker; each round is run by one of them, which notes that in
+/// PD's metadata. If that process ends before the round is over, another one finishes the round
+/// after the next interval. A round that fails is reported to the log, and repeated a minute after
+/// its start. The client's timeout does not apply.
 ///
 /// It logs the safe point, each round, and the `blocker` that holds a round back. If you raise
 /// `keep`, it waits until the old safe point is that old, while [`Gc::run`] fails until then.
@@ -52,13 +53,13 @@ impl Gc {
         let runtime = Runtime::new(gc.handle.driver.clone());
         let work = async move {
             let driver = &gc.handle.driver;
-            let mut unfinished = None;
+            let mut schedule = Schedule::default();
             let gauge = |is_running| driver.measure(&AdminMeasure::GcWorker { is_running }.into());
             gauge(true);
             let _running = OnDrop(|| gauge(false));
             loop {
                 let began = driver.now();
-                let delay = match run_if_due(&gc, keep, &mut unfinished).await {
+                let delay = match run_if_due(&gc, keep, &mut schedule).await {
                     Ok(()) => INTERVAL,
                     Err(Error::Closed) => return,
                     Err(cause) => {

@@ -8,11 +8,13 @@
 //! |---|---|
 //! | `mod` | one round |
 //! | `schedule` | the choice of the process that runs a periodic round |
+//! | `claim` | the record in PD with which that process keeps the others from running one |
 //! | `barriers` | the barriers of a client, and their requests to PD |
 //!
 //! Tests: `cargo test --workspace --lib --test client txn::gc::`
 
 pub(crate) mod barriers;
+pub(crate) mod claim;
 pub(crate) mod schedule;
 
 use std::sync::Arc;

@@ -1,30 +1,36 @@
 //! Decides whether this process runs a periodic GC round.
 //!
 //! Any number of processes may have a worker. They need no leader: a round is due when the safe
-//! point has not moved for a while, and the process that moves it runs the round. PD moves it once.
+//! point has not moved for a while, and the process that moves it runs the round, unless another
+//! one has the [claim](super::claim).
 
 use std::time::Duration;
 
 use super::Collector;
-use crate::base::{Error, Result, Timestamp};
+use super::claim::{Claim, is_due};
+use crate::base::{Error, KeyRange, Result, Timestamp, boxed};
 use crate::pd::{Advanced, GcState};
 use crate::telemetry::event::Event;
 use crate::txn::timestamps::before;
 
-/// The interval between rounds.
-pub(crate) const INTERVAL: Duration = Duration::from_secs(600);
-/// The margin by which PD's clock may fall short of an interval, due to latency and clock drift.
-const TOLERANCE: Duration = Duration::from_secs(30);
 /// The number of parts of the key space that are scanned for locks concurrently.
 const CONCURRENCY: usize = 8;
 
-/// Runs a round if one is due. `unfinished` is the safe point of a round that had not ended the
-/// last time.
+/// The state that a worker keeps from one interval to the next.
+#[derive(Default)]
+pub(crate) struct Schedule {
+    /// The safe point of a round that had not ended the last time.
+    unfinished: Option<Timestamp>,
+    claim: Claim,
+}
+
+/// Runs a round if one is due.
 pub(crate) async fn run_if_due(
     gc: &Collector,
     keep: Duration,
-    unfinished: &mut Option<Timestamp>,
+    schedule: &mut Schedule,
 ) -> Result<()> {
+    let Schedule { unfinished, claim } = schedule;
     let now = gc.current_timestamp().await?;
     // The logical part makes the target differ from those of other processes; see `is_won`.
     let target = Timestamp::new(before(now, keep)?.physical_ms(), now.logical());
@@ -42,12 +48,10 @@ pub(crate) async fn run_if_due(
             Err(Error::Pd { .. }) if gc.state().await?.txn_safe_point > target => return Ok(()),
             advanced => advanced?,
         };
-        if is_won(&advanced, target) {
+        if is_won(&advanced, target) && claim.take(gc, now).await {
             // If `collect` fails, the next call of this function continues the round.
             *unfinished = Some(advanced.new);
-            gc.collect(&ranges, advanced, CONCURRENCY, Box::new(|_| ()))
-                .await?;
-            return Ok(());
+            return collect(gc, claim, &ranges, advanced).await;
         }
         if !advanced.blocker.is_empty() {
             gc.handle.driver.report(&Event::GcBlocked {
@@ -62,30 +66,32 @@ pub(crate) async fn run_if_due(
     };
     // A round that was already unfinished the last time counts as abandoned.
     let previous = unfinished.replace(safe_point);
-    if previous == Some(safe_point) {
+    if previous == Some(safe_point) && claim.take(gc, now).await {
         let advanced = Advanced {
             new: state.txn_safe_point,
             ..Advanced::default()
         };
         let ranges = gc.ranges().await?;
-        gc.collect(&ranges, advanced, CONCURRENCY, Box::new(|_| ()))
-            .await?;
+        collect(gc, claim, &ranges, advanced).await?;
     }
     Ok(())
+}
+
+/// Runs a round, and keeps the claim meanwhile.
+async fn collect(
+    gc: &Collector,
+    claim: &mut Claim,
+    ranges: &[KeyRange],
+    advanced: Advanced,
+) -> Result<()> {
+    let round = gc.collect(ranges, advanced, CONCURRENCY, Box::new(|_| ()));
+    claim.keep_during(gc, boxed(round)).await.map(drop)
 }
 
 /// The age of a safe point; `None` if it was never set.
 fn age(safe_point: Timestamp, now: Timestamp) -> Option<Duration> {
     let age_ms = now.physical_ms().saturating_sub(safe_point.physical_ms());
     (!safe_point.is_zero()).then(|| Duration::from_millis(age_ms))
-}
-
-/// Whether the safe point has not moved for an interval, or almost.
-fn is_due(safe_point: Timestamp, target: Timestamp) -> bool {
-    let lag_ms = target
-        .physical_ms()
-        .saturating_sub(safe_point.physical_ms());
-    Duration::from_millis(lag_ms) >= INTERVAL - TOLERANCE
 }
 
 /// Whether this process has moved the safe point, and not another one just before. The response to

@@ -2,3 +2,4 @@
 
 mod rounds_and_barriers;
 pub(crate) mod safe_point;
+mod workers;

@@ -1,0 +1,171 @@
+//! The claim with which one of many workers runs a round.
+//!
+//! The safe point can't choose that worker behind a barrier: while the barrier moves, every worker
+//! advances the safe point, and while it stands still, none does. So the worker of a round writes
+//! the time into PD's metadata, and the others run none until that is an interval old.
+//!
+//! The claim only saves work. Concurrent rounds are safe, so a worker that can't reach the claim
+//! runs its round anyway. A worker whose round has failed retries without the claim, since the fault
+//! may be its own, and another worker may succeed.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, Either, select};
+
+use super::Collector;
+use crate::base::{Error, Result, Timestamp, boxed};
+use crate::call::counted;
+
+/// The interval between rounds.
+pub(crate) const INTERVAL: Duration = Duration::from_secs(600);
+/// The margin by which PD's clock may fall short of an interval, due to latency and clock drift.
+const TOLERANCE: Duration = Duration::from_secs(30);
+/// The value is a timestamp, as a decimal number. A keyspace with a collector of its own appends a
+/// slash and its id to the key.
+const KEY: &str = "/tikv-rust/gc/round";
+
+/// A worker's view of the claim.
+#[derive(Default)]
+pub(super) struct Claim {
+    /// The last value that this worker has written.
+    own: Timestamp,
+    /// Whether its last round has failed, and no other worker has been seen since.
+    has_failed: bool,
+}
+
+impl Claim {
+    /// Returns whether this worker may run a round. `now` is a timestamp that only it has.
+    pub(super) async fn take(&mut self, gc: &Collector, now: Timestamp) -> bool {
+        if read(gc).await.is_ok_and(|last| !self.is_free(last, now)) {
+            self.has_failed = false;
+            return false;
+        }
+        if self.has_failed {
+            return true;
+        }
+        // Other workers may have read the same value. Only the first of them replaces that one.
+        let is_lost = write(gc, now)
+            .await
+            .is_ok_and(|replaced| !self.is_free(replaced, now));
+        if !is_lost {
+            self.own = now;
+        }
+        !is_lost
+    }
+
+    /// Runs a round that [`take`](Self::take) has permitted.
+    pub(super) async fn keep_during<T>(
+        &mut self,
+        gc: &Collector,
+        round: BoxFuture<'_, Result<T>>,
+    ) -> Result<T> {
+        let is_held = !self.has_failed;
+        let result = if is_held {
+            match select(round, boxed(self.renew(gc))).await {
+                Either::Left((result, _)) => result,
+                Either::Right((never, _)) => match never {},
+            }
+        } else {
+            round.await
+        };
+        self.has_failed = result.is_err();
+        if is_held && self.has_failed {
+            // If this fails too, the claim expires.
+            let _ = write(gc, Timestamp::ZERO).await;
+        }
+        result
+    }
+
+    /// Renews the claim until the future is dropped, since a round can outlast an interval.
+    async fn renew(&mut self, gc: &Collector) -> Infallible {
+        loop {
+            gc.handle.sleep(INTERVAL / 2).await;
+            match gc.current_timestamp().await {
+                Ok(now) => {
+                    self.own = now;
+                    let _ = write(gc, now).await;
+                }
+                // The timers of a closed client end at once, and so does the round.
+                Err(Error::Closed) => return std::future::pending().await,
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Whether no other worker holds a claim with this value. It is `now` if the response to a
+    /// write was lost, and the write repeated.
+    fn is_free(&self, last: Timestamp, now: Timestamp) -> bool {
+        // A value far in the future is left from a cluster that was restored with an earlier clock.
+        last == self.own || last == now || is_due(last, now) || is_due(now, last)
+    }
+}
+
+/// Whether `later` is an interval after `earlier`, or almost.
+pub(super) fn is_due(earlier: Timestamp, later: Timestamp) -> bool {
+    let lag_ms = later.physical_ms().saturating_sub(earlier.physical_ms());
+    Duration::from_millis(lag_ms) >= INTERVAL - TOLERANCE
+}
+
+fn key(gc: &Collector) -> Bytes {
+    match gc.handle.cluster.pd.codec().keyspace() {
+        Some(id) => format!("{KEY}/{id}").into(),
+        None => KEY.into(),
+    }
+}
+
+/// Zero for a missing or unreadable value.
+fn parse(value: &[u8]) -> Timestamp {
+    let number = str::from_utf8(value)
+        .ok()
+        .and_then(|it| it.parse::<u64>().ok());
+    number.unwrap_or(0).into()
+}
+
+async fn read(gc: &Collector) -> Result<Timestamp> {
+    counted!(gc.handle, "gc_claim", TSO_MS, |call| {
+        let value = gc.handle.cluster.pd.metadata(call, key(gc)).await?;
+        Ok(parse(&value))
+    })
+    .await
+}
+
+/// Returns the value that was replaced.
+async fn write(gc: &Collector, claimed_at: Timestamp) -> Result<Timestamp> {
+    counted!(gc.handle, "gc_claim", TSO_MS, |call| {
+        let value = claimed_at.as_u64().to_string().into();
+        let pd = &gc.handle.cluster.pd;
+        Ok(parse(&pd.replace_metadata(call, key(gc), value).await?))
+    })
+    .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_claim_is_free_if_it_is_old_or_the_workers_own() {
+        let minutes = |minutes: u64| Timestamp::new(minutes * 60_000, 0);
+        let claim = Claim {
+            own: minutes(95),
+            has_failed: false,
+        };
+        for (last, expected) in [
+            (0, true),
+            (90, true),
+            (91, false),
+            (95, true),
+            (100, true),
+            (101, false),
+            (110, true),
+        ] {
+            assert_eq!(
+                claim.is_free(minutes(last), minutes(100)),
+                expected,
+                "{last}"
+            );
+        }
+    }
+}

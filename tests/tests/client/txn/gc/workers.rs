@@ -1,0 +1,128 @@
+//! Many GC workers run about as many rounds as one.
+
+use std::time::Duration;
+
+use tikv_core::{GcWorker, Result, Timestamp};
+use tikv_mock::Failure;
+use tikv_mock::sim::Sim;
+
+use crate::{Requests, SECOND, calm, clear_rules, fail};
+
+const MINUTE: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_secs(3600);
+const WORKERS: u32 = 20;
+
+/// Starts workers over ten minutes, each in a client of its own.
+async fn start_workers(sim: &Sim) -> Result<Vec<GcWorker>> {
+    let mut workers = Vec::new();
+    for _ in 0..WORKERS {
+        workers.push(sim.client().await?.gc().worker(MINUTE));
+        sim.sleep(10 * MINUTE / WORKERS).await;
+    }
+    Ok(workers)
+}
+
+fn collected(sim: &Sim) -> Timestamp {
+    sim.with_cluster(|cluster, _| cluster.pd().gc().gc_safe_point.into())
+}
+
+#[test]
+fn one_worker_runs_each_round_behind_a_barrier_of_any_speed() {
+    for version in ["8.5.7", "master"] {
+        for step_ms in [100, 10_000, 300_000] {
+            let run = calm(&[]).server_version(version);
+            run.run(async |sim| {
+                let gc = sim.client().await?;
+                let start = gc.current_timestamp().await?.physical_ms();
+                sim.cluster().advance_time(100 * HOUR);
+                let at = |step: u64| Timestamp::new(start + step * step_ms, 0);
+                let mut _barrier = gc.gc().barrier("reader", at(0), HOUR).await?;
+                let requests = Requests::record(&sim);
+                let moving = async {
+                    for step in 1..=360 {
+                        sim.sleep(10 * SECOND).await;
+                        _barrier = gc.gc().barrier("reader", at(step), HOUR).await?;
+                    }
+                    Ok(())
+                };
+                let (_workers, ()) = futures_util::try_join!(start_workers(&sim), moving)?;
+
+                // A round scans the only region once.
+                let rounds = requests.count("ScanLock");
+                assert!((5..=7).contains(&rounds), "{version}, {step_ms}: {rounds}");
+                assert!(collected(&sim) >= at(280), "{version}, {step_ms}");
+                Ok(())
+            });
+        }
+    }
+}
+
+#[test]
+fn one_worker_finishes_an_abandoned_round_behind_a_barrier() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let at = client.current_timestamp().await?;
+        let _barrier = client.gc().barrier("backup", at, HOUR).await?;
+        sim.sleep(20 * MINUTE).await;
+        let crashing = client.gc().worker(MINUTE);
+        sim.sleep(10 * SECOND).await;
+        drop(crashing);
+
+        let requests = Requests::record(&sim);
+        let _workers = start_workers(&sim).await?;
+        sim.sleep(20 * MINUTE).await;
+        assert_eq!(requests.count("ScanLock"), 1);
+        assert_eq!(collected(&sim), at.previous());
+        Ok(())
+    });
+}
+
+#[test]
+fn no_worker_begins_a_round_while_a_long_one_runs() {
+    let bounds = Vec::from_iter(('b'..='z').map(|it| &*it.to_string().leak()));
+    calm(&bounds).run(async |sim| {
+        // The round takes 26 times as long.
+        fail(&sim, "ScanLock", Failure::Delay(55 * SECOND));
+        let requests = Requests::record(&sim);
+        let _workers = start_workers(&sim).await?;
+        sim.sleep(15 * MINUTE).await;
+        assert_eq!(requests.count("ScanLock"), 26);
+
+        clear_rules(&sim);
+        sim.sleep(30 * MINUTE).await;
+        let now = sim.client().await?.current_timestamp().await?;
+        let age = Duration::from_millis(now.physical_ms() - collected(&sim).physical_ms());
+        assert!(age < 13 * MINUTE, "{age:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_worker_collects_although_its_claim_gets_no_response() {
+    calm(&[]).server_version("master").run(async |sim| {
+        fail(&sim, "PutMetadata", Failure::LoseReply);
+        let _worker = sim.client().await?.gc().worker(MINUTE);
+        sim.sleep(10 * MINUTE).await;
+        assert!(!collected(&sim).is_zero());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_worker_that_cannot_reach_the_stores_does_not_keep_another_from_collecting() {
+    calm(&[]).run(async |sim| {
+        let cut_off = sim.client().await?;
+        let at = cut_off.current_timestamp().await?;
+        let _barrier = cut_off.gc().barrier("backup", at, HOUR).await?;
+        cut_off.get("a").await?;
+        (1..=3).for_each(|store| sim.partition_from_clients(store, 10 * HOUR));
+        sim.sleep(2 * MINUTE).await;
+        let _failing = cut_off.gc().worker(MINUTE);
+        sim.sleep(MINUTE).await;
+
+        let _working = sim.client().await?.gc().worker(MINUTE);
+        sim.sleep(25 * MINUTE).await;
+        assert_eq!(collected(&sim), at.previous());
+        Ok(())
+    });
+}
