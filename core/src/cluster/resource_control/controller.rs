@@ -27,6 +27,8 @@ use crate::wire::Command;
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The shortest interval at which a waiting request checks the credit of its group.
 const CREDIT_CHECK_MIN: Duration = Duration::from_millis(10);
+/// The shortest time between two token requests for the same waiting request.
+const REQUEST_INTERVAL_MIN: Duration = Duration::from_millis(1);
 /// The metadata key of the cost settings in PD.
 const COSTS_KEY: &[u8] = b"resource_group/controller";
 
@@ -139,8 +141,7 @@ impl ResourceGroups {
 
             // Other requests may have used up the tokens that PD granted for this one.
             let last_began = refused.completed_request_began;
-            let may_get_more =
-                group.lock().has_reserve() && now < retry_deadline && last_began < now;
+            let may_get_more = group.lock().has_reserve() && now < retry_deadline;
             // The first token request may have been sent before this request was counted.
             let pd_knows_demand = has_requested && last_began >= began;
             let is_exhausted = pd_knows_demand && !may_get_more;
@@ -151,9 +152,16 @@ impl ResourceGroups {
                 });
             }
 
-            if refused.next_request_at > now {
-                io.sleep_until(refused.next_request_at, Why::RequestUnits)
-                    .await;
+            // In a simulation PD may respond in no time, and then no deadline would end this loop.
+            let next_request_at = if pd_knows_demand {
+                refused
+                    .next_request_at
+                    .max(last_began + REQUEST_INTERVAL_MIN)
+            } else {
+                refused.next_request_at
+            };
+            if next_request_at > now {
+                io.sleep_until(next_request_at, Why::RequestUnits).await;
             }
             let wait = self.wait_for_grant_or_credit(io, group, refused.tokens);
             let waited = call.wait(Why::RequestUnits, wait).await;

@@ -387,3 +387,23 @@ fn a_write_that_costs_too_much_for_its_timeout_succeeds_as_its_error_advises() {
         });
     }
 }
+
+#[test]
+fn a_large_commit_waits_for_its_units_if_pd_responds_in_no_time() {
+    for rows in [2, 5, 10, 20] {
+        let run = calm(&[]).configure(|config| {
+            config.latency.min = Duration::ZERO;
+            config.latency.typical = Duration::ZERO;
+            config.latency.max = Duration::ZERO;
+        });
+        run.run(async |sim| {
+            let client = member(&sim).await?;
+            put_group(&client, 200).await?;
+            let txn = client.begin_pessimistic().await?;
+            txn.batch_put((0..rows).map(|row| (format!("row/{row}"), vec![7; 100_000])))
+                .await?;
+            txn.commit().await?;
+            Ok(())
+        });
+    }
+}
