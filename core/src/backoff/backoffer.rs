@@ -354,12 +354,17 @@ impl Backoffer {
 
     /// The error for a deadline that passed during `waiting_for`. `last` is the most recent error.
     pub(crate) fn deadline_exceeded(&self, waiting_for: Why, last: Option<Error>) -> Error {
-        let earlier = self.history.as_ref().and_then(|h| h.causes.last());
+        let causes = self.history.as_ref().map_or(&[][..], |it| &it.causes);
+        let earlier = causes.last();
+        let attempt_time = match causes {
+            [.., before, earlier] => earlier.at.since(before.at + before.backoff),
+            _ => Duration::ZERO,
+        };
         let deadline = self.deadline.unwrap_or(Instant::FAR_FUTURE);
         let is_cut_short = |last: &Error| {
             earlier.is_some_and(|earlier| {
                 let retried_for = deadline.since(earlier.at + earlier.backoff);
-                keeps_earlier_cause(&earlier.error, last, retried_for)
+                keeps_earlier_cause(&earlier.error, last, retried_for, attempt_time)
             })
         };
         let last = last.filter(|last| !is_cut_short(last));

@@ -409,7 +409,7 @@ fn a_request_that_the_deadline_cuts_short_keeps_a_better_cause() {
         (&no_replica, late("a:1", true), short, false),
     ];
     for (earlier, last, retried_for, is_kept) in table {
-        let kept = keeps_earlier_cause(earlier, &last, retried_for);
+        let kept = keeps_earlier_cause(earlier, &last, retried_for, Duration::ZERO);
         assert_eq!(kept, is_kept, "{earlier}, {last}, {retried_for:?}");
     }
 }

@@ -11,8 +11,14 @@ use crate::base::{Error, TransportError};
 pub(crate) const LONG_WAIT: Duration = Duration::from_millis(250);
 
 /// Whether a timeout reports the `earlier` failure instead of the `last`. `retried_for` is the time
-/// from the end of the backoff after `earlier` until the deadline.
-pub(super) fn keeps_earlier_cause(earlier: &Error, last: &Error, retried_for: Duration) -> bool {
+/// from the end of the backoff after `earlier` until the deadline. `attempt_time` is the time that
+/// the attempt before it took; zero if that is unknown.
+pub(super) fn keeps_earlier_cause(
+    earlier: &Error,
+    last: &Error,
+    retried_for: Duration,
+    attempt_time: Duration,
+) -> bool {
     let Error::Transport(last) = last else {
         return false;
     };
@@ -31,7 +37,9 @@ pub(super) fn keeps_earlier_cause(earlier: &Error, last: &Error, retried_for: Du
             let is_contention = matches!(earlier, Error::Locked(_)) || earlier.is_retryable();
             let has_timed_out = matches!(last.error, TransportError::Deadline { .. })
                 || last.error.is_response_timeout();
-            is_contention && has_timed_out && last.store.is_some() && retried_for < LONG_WAIT
+            // A distant store needs as long for this attempt as for the one before.
+            let is_short = retried_for < attempt_time + LONG_WAIT;
+            is_contention && has_timed_out && last.store.is_some() && is_short
         }
     }
 }

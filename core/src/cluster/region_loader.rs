@@ -17,8 +17,8 @@ use crate::call::{Call, CallOptions};
 use crate::driver::Io;
 use crate::pd::{PdClient, PdRegion};
 use crate::routing::{
-    Buckets, CachedRegion, Flag, GC_REGIONS, InsertMode, Inserted, InvalidReason, Lookup,
-    RegionCache, RegionData, RegionTtl, RegionVerId, remaining,
+    Buckets, BuildError, CachedRegion, Flag, GC_REGIONS, InsertMode, Inserted, InvalidReason,
+    Lookup, RegionCache, RegionData, RegionTtl, RegionVerId, remaining,
 };
 use crate::task::{Dropped, Loads, grace_period};
 use crate::telemetry::metrics::{Measure, RoutingMeasure};
@@ -364,6 +364,10 @@ impl RegionLoader {
                 Err(unusable @ Error::Pd { .. }) => {
                     call.back_off(BackoffKind::PdRpc, unusable).await?
                 }
+                Err(Error::Transport(outage)) if outage.store.is_some() => {
+                    call.back_off(BackoffKind::RegionMiss, Error::Transport(outage))
+                        .await?
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -396,8 +400,10 @@ impl RegionLoader {
             .await?;
         let version = found.buckets.as_ref().map(|buckets| buckets.version());
         let inserted = self.cache.load(found, &self.stores.table, mode, call.now());
-        let inserted =
-            inserted.map_err(|unusable| Error::pd("BatchScanRegions", unusable.to_string()))?;
+        let inserted = inserted.map_err(|unusable| match unusable {
+            BuildError::NoAvailablePeers(outage) => outage,
+            other => Error::pd("BatchScanRegions", other.to_string()),
+        })?;
         note_inserted(call, &inserted, version);
         self.sweep(GC_REGIONS, call.now());
         Ok(inserted)

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use super::region_loader::{RegionLoader, trace};
-use crate::base::{BackoffKind, Error, KeyRange, Result};
+use super::region_loader::{LookupKey, RegionLoader, trace};
+use crate::base::{BackoffKind, Error, Key, KeyRange, Result, boxed};
 use crate::call::Call;
 use crate::routing::{CachedRegion, RegionData, adjoin, covers, merge};
 use crate::telemetry::metrics::RoutingMeasure;
@@ -51,7 +51,11 @@ impl RegionLoader {
             if ranges.iter().all(is_whole) {
                 return Ok(regions);
             }
-            let why = "regions have changed, or have no available peers";
+            // A region without available peers is left out of a list. Its lookup names its stores.
+            if let Some(key) = first_missing(ranges, &regions) {
+                boxed(self.locate(call, LookupKey::At(key))).await?;
+            }
+            let why = "regions have changed during their lookup";
             let cause = Error::pd("BatchScanRegions", why);
             call.back_off(BackoffKind::RegionMiss, cause).await?;
         }
@@ -96,4 +100,22 @@ pub(super) fn disjoint_ranges(mut regions: Vec<Arc<CachedRegion>>) -> Vec<KeyRan
     regions.sort_by(|one, other| one.start().cmp(other.start()));
     regions.dedup_by(|next, kept| kept.contains(next.start()));
     regions.iter().map(|it| it.range().clone()).collect()
+}
+
+/// The first key of sorted `ranges` that none of the sorted `regions` holds.
+fn first_missing<'a>(ranges: &'a [KeyRange], regions: &'a [Arc<CachedRegion>]) -> Option<&'a Key> {
+    let holder = |key: &Key| {
+        let index = regions.partition_point(|it| it.end().is_some_and(|end| end <= key));
+        regions.get(index).filter(|region| region.contains(key))
+    };
+    ranges.iter().find_map(|range| {
+        let mut key = range.start();
+        while range.contains(key) {
+            match holder(key) {
+                Some(region) => key = region.end()?,
+                None => return Some(key),
+            }
+        }
+        None
+    })
 }

@@ -11,6 +11,7 @@ use super::scene::{Exporter, Scene, sleep_ms};
 scenarios!(
     a_request_in_flight_at_the_deadline_does_not_hide_the_lock,
     a_store_that_stops_responding_after_a_lock_is_the_cause,
+    a_distant_store_does_not_hide_the_lock,
 );
 
 const LATENCY: Duration = Duration::from_millis(2);
@@ -105,4 +106,20 @@ async fn a_store_that_stops_responding_after_a_lock_is_the_cause(exporter: Expor
     let error = read.unwrap_err();
     assert!(matches!(cause(&error), Error::Transport(_)), "{error}");
     exporter.expect(&[(r#"calls_total{type="get",result="timeout"}"#, 1)]);
+}
+
+async fn a_distant_store_does_not_hide_the_lock(_: Exporter) {
+    let (scene, _) = behind_a_lock().await;
+    let link = Link::default().latency(Duration::from_millis(150));
+    scene.network.set_default_link(link);
+    let client = scene.client().await;
+    client.get("b").await.unwrap();
+    for call in ["get", "batch_get", "scan", "put", "commit"] {
+        for timeout in (4_000..6_000).step_by(70) {
+            let client = client.with_timeout(Duration::from_millis(timeout));
+            let error = run(call, &client).await.unwrap_err();
+            let blames_store = matches!(cause(&error), Error::Transport(it) if it.store.is_some());
+            assert!(!blames_store, "{call}, {timeout} ms: {error}");
+        }
+    }
 }

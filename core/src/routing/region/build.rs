@@ -13,7 +13,7 @@ use super::{
     Buckets, CachedRegion, Flag, NO_PROXY, REASON_NONE, RegionPeer, RegionTtl, RegionVerId,
     ShortKey,
 };
-use crate::base::{Instant, Key, KeyRange, Mutex};
+use crate::base::{Error, Instant, Key, KeyRange, Mutex, TransportError};
 use crate::routing::store::{Engine, ResolveState, StoreTable};
 
 /// A region as PD described it, with its bounds already decoded to the caller's keys.
@@ -38,8 +38,8 @@ pub(crate) enum BuildError {
     #[error("region {0} has no peers")]
     NoPeers(u64),
     /// Every peer is down, removed, a witness, or not on a TiKV store.
-    #[error("region {0} has no available peers")]
-    NoAvailablePeers(u64),
+    #[error(transparent)]
+    NoAvailablePeers(Error),
     /// All usable peers are on unresolved stores: resolve these, then build again.
     #[error("region {region} has only peers on unknown stores {stores:?}")]
     Unresolved { region: u64, stores: Vec<u64> },
@@ -63,6 +63,51 @@ impl RegionData {
     pub(crate) fn usable_peers(&self, stores: &StoreTable) -> Vec<metapb::Peer> {
         let UsablePeers { tikv, others, .. } = UsablePeers::among(self, stores);
         tikv.iter().map(|own| own.peer).chain(others).collect()
+    }
+
+    /// The cause for a region with [no available peers](BuildError::NoAvailablePeers). PD has only
+    /// reported their state, so the error is that of the leader's store, and lists all peers.
+    fn outage_cause(&self, stores: &StoreTable) -> Error {
+        let peers = self.describe_peers(stores, &[]);
+        let message = format!(
+            "region {} has no available peers: {peers}; if these stores are lost, the region needs \
+             PD's online unsafe recovery",
+            self.meta.id
+        );
+
+        let leader = self.known_leader().or(self.meta.peers.first());
+        let store = stores.get_or_add(leader.map_or(0, |peer| peer.store_id));
+        let address = store.address().filter(|it| !it.is_empty());
+        let error = TransportError::Connect {
+            address: address.unwrap_or_else(|| "the store".into()),
+            message: message.into(),
+        };
+        let mut cause = error.at(Some(store.id()));
+        if let Error::Transport(failure) = &mut cause {
+            failure.region = Some(self.meta.id);
+        }
+        cause
+    }
+
+    /// The state of each peer that is not among the `usable` ones.
+    fn describe_peers(&self, stores: &StoreTable, usable: &[RegionPeer]) -> String {
+        let is_left_out = |peer: &&metapb::Peer| usable.iter().all(|it| it.peer.id != peer.id);
+        let describe = |peer: &metapb::Peer| {
+            let state = match stores.get_or_add(peer.store_id).resolve_state() {
+                ResolveState::Tombstone => "has been removed from the cluster",
+                _ if self.is_down(peer) => "is down",
+                _ if peer.is_witness => "has only a witness",
+                ResolveState::Unresolved => "has no known address",
+                ResolveState::Resolved | ResolveState::NeedCheck => "is not TiKV",
+            };
+            format!("store {} {state}", peer.store_id)
+        };
+        let left_out = self.meta.peers.iter().filter(is_left_out);
+        Vec::from_iter(left_out.map(describe)).join(", ")
+    }
+
+    fn is_down(&self, peer: &metapb::Peer) -> bool {
+        self.down.iter().any(|down| is_same_peer(down, peer))
     }
 
     /// The leader, if PD reported one.
@@ -90,7 +135,7 @@ impl CachedRegion {
         let usable = UsablePeers::among(&data, stores);
         if usable.tikv.is_empty() {
             return Err(if usable.unresolved.is_empty() {
-                BuildError::NoAvailablePeers(ver_id.id)
+                BuildError::NoAvailablePeers(data.outage_cause(stores))
             } else {
                 BuildError::Unresolved {
                     region: ver_id.id,
@@ -113,6 +158,8 @@ impl CachedRegion {
             flags |= Flag::Leaderless as u8;
         }
 
+        let has_left_out = usable.tikv.len() + usable.others.len() < data.meta.peers.len();
+        let left_out = has_left_out.then(|| Arc::new(data.describe_peers(stores, &usable.tikv)));
         let range = in_one_buffer(&data.range);
         Ok(Arc::new(CachedRegion {
             expires: AtomicU64::new(ttl.fresh(ver_id.id, now).as_nanos()),
@@ -125,6 +172,7 @@ impl CachedRegion {
             range,
             peers: usable.tikv.into(),
             other_peers: usable.others.into(),
+            left_out,
             invalidated_at: AtomicU64::new(0),
             proxy: AtomicU32::new(NO_PROXY),
             buckets: Mutex::new(data.buckets),
@@ -144,11 +192,10 @@ impl UsablePeers {
     fn among(data: &RegionData, stores: &StoreTable) -> Self {
         let mut usable = UsablePeers::default();
         for peer in &data.meta.peers {
-            let is_down = data.down.iter().any(|down| is_same_peer(down, peer));
             let leads = data
                 .known_leader()
                 .is_some_and(|leader| is_same_peer(leader, peer));
-            if is_down || (peer.is_witness && !leads) {
+            if data.is_down(peer) || (peer.is_witness && !leads) {
                 continue;
             }
             let store = stores.get_or_add(peer.store_id);

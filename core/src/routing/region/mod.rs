@@ -80,6 +80,9 @@ pub(crate) struct CachedRegion {
     range: KeyRange,
     peers: Box<[RegionPeer]>,
     other_peers: Box<[metapb::Peer]>,
+    /// The state of the peers that are not usable, for errors. Nearly all regions have none, so this
+    /// is a thin pointer.
+    left_out: Option<Arc<String>>,
     /// Nanoseconds on the driver's clock.
     invalidated_at: AtomicU64,
     /// The index in `peers` of the store that forwards requests to the leader.
@@ -223,6 +226,17 @@ impl CachedRegion {
     pub(crate) fn outage_cause(&self) -> Option<Error> {
         let others = || self.peers.iter().find_map(|peer| peer.store.outage_cause());
         self.leader_outage_cause().or_else(others)
+    }
+
+    /// Names the stores of all peers, for a region without a leader. The store that reports that is
+    /// alive, so the fault is with the others.
+    pub(crate) fn describe_peers(&self) -> String {
+        let describe = |peer: &RegionPeer| match peer.store.outage_cause() {
+            Some(_) => format!("store {} is unreachable", peer.store.id()),
+            None => format!("store {}", peer.store.id()),
+        };
+        let usable = self.peers.iter().map(describe);
+        Vec::from_iter(usable.chain(self.left_out.as_deref().cloned())).join(", ")
     }
 
     /// The peers on TiFlash stores, which get no key-value requests.

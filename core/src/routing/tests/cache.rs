@@ -365,10 +365,12 @@ fn regions_that_no_request_can_use_are_refused() {
     assert_eq!(build(without_peers), Err(BuildError::NoPeers(1)));
     let mut all_down = data(1, "", "", 1, 1);
     all_down.down.clone_from(&all_down.meta.peers);
-    assert_eq!(build(all_down), Err(BuildError::NoAvailablePeers(1)));
+    let said = build(all_down).unwrap_err().to_string();
+    assert!(said.contains("store 1 is down"), "{said}");
     let mut only_tiflash = data(1, "", "", 1, 1);
     only_tiflash.meta.peers = vec![peer(1, 4)];
-    assert_eq!(build(only_tiflash), Err(BuildError::NoAvailablePeers(1)));
+    let said = build(only_tiflash).unwrap_err().to_string();
+    assert!(said.contains("is not TiKV"), "{said}");
     let mut unknown = data(1, "", "", 1, 1);
     unknown.meta.peers = vec![peer(1, 7), peer(1, 8)];
     assert_eq!(unknown.unresolved_stores(&stores), [7, 8]);

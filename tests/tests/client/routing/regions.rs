@@ -281,3 +281,83 @@ fn range_lookups_load_buckets_on_request() {
         Ok(())
     });
 }
+
+#[test]
+fn the_error_for_a_region_without_replicas_names_its_store_and_not_pd() {
+    calm(&["m"]).run(async |sim| {
+        sim.with_cluster(|cluster, now_ms| {
+            let (lost, kept) = (region_of(cluster, "x"), region_of(cluster, "a"));
+            cluster.transfer_leader(now_ms, kept, 2);
+            cluster.transfer_leader(now_ms, lost, 1);
+            assert!(cluster.remove_peer(now_ms, lost, 2) && cluster.remove_peer(now_ms, lost, 3));
+            assert!(cluster.send_region_heartbeat(kept) && cluster.send_region_heartbeat(lost));
+            cluster.stop_store(1);
+            let store = cluster.store_mut(1).unwrap();
+            store.meta.set_state(metapb::StoreState::Tombstone);
+        });
+        let patient = sim.client().await?;
+        for client in [patient.with_timeout(Duration::from_secs(2)), patient] {
+            let snapshot = client.snapshot().await?;
+            for error in [
+                client.put("x", "1").await.map(drop),
+                snapshot.batch_get(["a", "x"]).await.map(drop),
+                snapshot.scan(..).into_vec().await.map(drop),
+                client.locks().scan(..).into_vec().await.map(drop),
+                client.regions().locate_range(..).await.map(drop),
+                client.gc().delete_range("a".."z").await.map(drop),
+            ] {
+                let error = error.unwrap_err();
+                let said = error.to_string();
+                assert!(error.is_temporary(), "{said}");
+                assert!(said.contains("store 1 has been removed"), "{said}");
+                assert!(
+                    !said.contains("PD could not") && !said.contains("PD request"),
+                    "{said}"
+                );
+            }
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn the_error_for_a_region_without_a_majority_names_a_lost_store() {
+    let mut wrong = Vec::new();
+    for (lost, is_removed) in [
+        ([1, 2], false),
+        ([1, 3], false),
+        ([1, 2], true),
+        ([1, 3], true),
+    ] {
+        calm(&[]).run(async |sim| {
+            let warm = sim.client().await?;
+            warm.put("k", "1").await?;
+            sim.with_cluster(|cluster, _| {
+                let region = region_of(cluster, "k");
+                assert_eq!(cluster.region(region).unwrap().leader, Some(2));
+                cluster.clear_leader(region);
+                for store in lost {
+                    cluster.stop_store(store);
+                    if is_removed {
+                        let store = cluster.store_mut(store).unwrap();
+                        store.meta.set_state(metapb::StoreState::Tombstone);
+                    }
+                }
+            });
+            sim.sleep(Duration::from_secs(30)).await;
+            for client in [warm, sim.client().await?] {
+                for timeout_ms in (1_000..3_000).step_by(170) {
+                    let client = client.with_timeout(Duration::from_millis(timeout_ms));
+                    let said = client.get("k").await.unwrap_err().to_string();
+                    let state = if is_removed { " has been removed" } else { "" };
+                    let names = |store| said.contains(&format!("store {store}{state}"));
+                    if !lost.iter().any(names) {
+                        wrong.push(format!("{lost:?} {is_removed}: {said}"));
+                    }
+                }
+            }
+            Ok(())
+        });
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
