@@ -481,7 +481,8 @@ impl Raw<'_> {
     ) -> Result<(), Failed> {
         let mut policy = FanOutPolicy::new(batch_limit, RawWork::Keys.concurrency(call.config()));
         policy.metrics = FanOutMetrics::Off;
-        fan_out(self.cluster, call, work, (0..items).collect(), policy).await
+        let done = fan_out(self.cluster, call, work, (0..items).collect(), policy).await;
+        done.map_err(|failed| failed.for_rows(items))
     }
 
     /// Fetches at most `limit` rows of a scan, and moves the cursor past them. A page may be empty

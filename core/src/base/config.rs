@@ -306,7 +306,8 @@ pub struct TxnConfig {
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_duration"))]
     pub lock_backoff: Duration,
     /// The size of keys and values at which a region's mutations are split into several requests.
-    /// Default 16 KiB (client-go: `TxnCommitBatchSize`).
+    /// A request also ends before TiKV would write more than 7 MiB for it, which includes a copy of
+    /// the primary key in each lock. Default 16 KiB (client-go: `TxnCommitBatchSize`).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "deserialize_size"))]
     pub commit_batch_bytes: usize,
     /// The maximum number of requests in flight for one commit, and of keys in the lock calls of

@@ -355,6 +355,12 @@ planted_bugs! {
     ChecksFloodPd = "checks-flood-pd",
     /// Uses no open connection to a server in place of one that can't be opened.
     IgnoreOpenConnections = "ignore-open-connections",
+    /// Requests the same page again after a call of a scan has timed out.
+    ForgetRowLimit = "forget-row-limit",
+    /// Registers the pieces of a feed in the order of their keys.
+    FeedRegistersByKey = "feed-registers-by-key",
+    /// Limits a batch only by the bytes that are sent.
+    CountOnlySentBytes = "count-only-sent-bytes",
 }
 
 /// Whether this bug is enabled on the current thread.

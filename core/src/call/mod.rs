@@ -56,7 +56,7 @@ pub(crate) use self::late::LateRequests;
 pub use self::observe::{InterceptedRequest, Interceptor};
 pub(crate) use self::observe::{Observers, TxnStage};
 pub(crate) use self::options::{CallOptions, SharedOptions};
-pub(crate) use self::row_limit::RowLimit;
+pub(crate) use self::row_limit::{KeptRowLimit, RowLimit};
 pub(crate) use self::shared_deadline::{Abandon, SharedDeadline, with_expiry};
 pub use self::source::RequestSource;
 pub(crate) use self::source::{ReadTarget, is_exempt, label_of_read};

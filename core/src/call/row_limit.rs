@@ -1,9 +1,14 @@
 //! Limits the rows of a read after a request has timed out. No I/O, no clock.
 //!
-//! A response may be too large to arrive within the request timeout, however often it is requested.
-//! The client can't distinguish that from a slow store, so it requests fewer rows in both cases,
-//! and raises the limit again later. The time of a response would not show whether more rows fit,
-//! since a store under load is slow even for one row.
+//! A response may be too large to arrive within a timeout, or before a proxy ends its stream,
+//! however often it is requested. The limit therefore outlives the call that has lowered it: a scan
+//! keeps it in its cursor, and a lock scan also leaves it to the next one.
+//!
+//! The client can't distinguish such a response from a slow store, so it requests fewer rows in
+//! both cases, and raises the limit again later. The time of a response would not show whether more
+//! rows fit, since a store under load is slow even for one row.
+
+use crate::base::{Key, KeyRange, Mutex};
 
 /// After this many responses since a timeout, each response doubles the limit. If the size of the
 /// responses causes the timeouts, about one request in this many times out.
@@ -31,8 +36,15 @@ impl RowLimit {
 
     /// Notes that a request for this number of rows has timed out.
     pub(crate) fn on_timeout(&mut self, rows: u32) {
-        self.rows = (rows / SHRINK_FACTOR).max(1);
+        self.rows = (rows / SHRINK_FACTOR).clamp(1, self.rows);
         self.responses = 0;
+    }
+
+    /// Takes the limit of a part of the same work, if that is lower.
+    pub(crate) fn adopt(&mut self, other: RowLimit) {
+        if other.rows < self.rows {
+            *self = other;
+        }
     }
 
     /// Notes that a store has served a request.
@@ -44,9 +56,51 @@ impl RowLimit {
     }
 }
 
+/// The limit after the last timeout of a scan, for a later scan of the same keys. It applies until a
+/// scan has passed the key of that timeout, since the pages before that key may all be empty.
+#[derive(Debug, Default)]
+pub(crate) struct KeptRowLimit(Mutex<Option<(Key, RowLimit)>>);
+
+impl KeptRowLimit {
+    /// Keeps the limit of a scan that has timed out before it read the keys of `rest`.
+    pub(crate) fn keep(&self, rest: &KeyRange, limit: RowLimit) {
+        let mut kept = self.0.lock();
+        // The responses that a scan has given up may make the next one time out at an earlier key.
+        let later_key = kept.take().map(|(at, _)| at).filter(|at| rest.contains(at));
+        *kept = Some((later_key.unwrap_or_else(|| rest.start().clone()), limit));
+    }
+
+    /// The limit for a scan that has not read the keys of `rest` yet.
+    pub(crate) fn of_scan(&self, rest: &KeyRange) -> RowLimit {
+        match &*self.0.lock() {
+            Some((at, limit)) if rest.contains(at) => *limit,
+            _ => RowLimit::NONE,
+        }
+    }
+
+    /// Notes that a scan has read these keys.
+    pub(crate) fn on_read(&self, keys: &KeyRange) {
+        self.0.lock().take_if(|(at, _)| keys.contains(at));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_kept_limit_applies_until_its_key_has_been_read() {
+        let mut lowered = RowLimit::NONE;
+        lowered.on_timeout(100);
+        let kept = KeptRowLimit::default();
+        kept.keep(&("m"..).into(), RowLimit::NONE);
+        kept.keep(&("a"..).into(), lowered);
+        assert_eq!(kept.of_scan(&("n"..).into()), RowLimit::NONE);
+        kept.on_read(&("a".."m").into());
+        assert_eq!(kept.of_scan(&("a"..).into()), lowered);
+        kept.on_read(&("m".."n").into());
+        assert_eq!(kept.of_scan(&("a"..).into()), RowLimit::NONE);
+    }
 
     #[test]
     fn the_limit_falls_after_a_timeout_and_grows_after_several_responses() {

@@ -137,7 +137,7 @@ impl RemainingLocks {
     }
 
     fn policy(&self, call: &Call<'_>) -> FanOutPolicy {
-        let mut policy = FanOutPolicy::of_writes(&call.config().txn);
+        let mut policy = FanOutPolicy::of_writes(&call.config().txn, 0);
         policy.continue_on_error = true;
         match self.outcome {
             TxnOutcome::Committed(_) => policy.metrics = FanOutMetrics::WaitOnly,

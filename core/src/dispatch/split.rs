@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tikv_proto::kvrpcpb;
 
-use super::batch::cut;
+use super::batch::BatchLimit;
 use super::batch_work::{Batch, BatchOutcome, BatchWork};
 use super::fan_out::{FanOutPolicy, fan_out};
 use super::request::SendOptions;
@@ -180,7 +180,8 @@ async fn presplit_all<K>(
             continue;
         }
         let indexes: Vec<usize> = indexes.collect();
-        let parts = cut(&indexes, config.presplit_bytes, |item| weight(&items[item]));
+        let parts =
+            BatchLimit::of_weight(config.presplit_bytes).cut(&indexes, |item| weight(&items[item]));
         let starts = parts.skip(1).filter_map(|part| part.first());
         split_keys.extend(starts.map(|item| Key::from(keys[*item].to_vec())));
     }

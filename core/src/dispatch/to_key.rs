@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::request::{SendOptions, SendOutcome};
 use super::to_region::send;
+use crate::base::error::Advice;
 use crate::base::{Error, Result};
 use crate::call::Call;
 use crate::cluster::{Cluster, LookupKey};
@@ -19,6 +20,14 @@ pub(crate) struct Failed {
 }
 
 impl Failed {
+    /// Adds advice to the timeout of a call for several rows.
+    pub(crate) fn for_rows(mut self, rows: usize) -> Self {
+        if rows > 1 {
+            self.error = self.error.advising(Advice::FewerRows);
+        }
+        self
+    }
+
     /// Nothing was sent.
     pub(crate) fn unsent(error: Error) -> Self {
         Failed {

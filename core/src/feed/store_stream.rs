@@ -1,12 +1,13 @@
 //! The bookkeeping of a feed's stream to one store: its registrations, their queue, and silence.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::activity::StreamActivity;
-use crate::base::{Instant, Key};
+use crate::base::{Instant, Key, Timestamp};
 use crate::driver::Endpoint;
+use crate::plant;
 
 /// The most registrations that have not finished their scan. A store runs six scans at a time, for
 /// all its subscribers.
@@ -38,7 +39,10 @@ impl RegistrationId {
 #[derive(Debug)]
 pub(super) struct StoreStream {
     pub(super) endpoint: Arc<Endpoint>,
-    queued: BTreeSet<Key>,
+    /// The pieces to register, by their resolved timestamps, with the number of their wasted scans.
+    /// The one that has waited longest is first, so that all get their turn even if no stream lasts
+    /// long enough for all of them.
+    queued: BTreeMap<(Timestamp, Key), u32>,
     registered: BTreeMap<RegistrationId, Key>,
     /// The start time of each registration that has not finished its scan.
     scanning: BTreeMap<RegistrationId, Instant>,
@@ -50,6 +54,8 @@ pub(super) struct StoreStream {
     pub(super) activity: StreamActivity,
     /// Whether any resolved timestamp has arrived between the last two ticks.
     pub(super) is_resolving: bool,
+    /// Whether a registration on this stream has ever advanced its piece.
+    pub(super) has_advanced: bool,
     /// The time of the last row of any scan, or of the start of the only one.
     pub(super) last_scan_row_at: Instant,
 }
@@ -58,32 +64,39 @@ impl StoreStream {
     pub(super) fn new(endpoint: Arc<Endpoint>, now: Instant) -> Self {
         StoreStream {
             endpoint,
-            queued: BTreeSet::new(),
+            queued: BTreeMap::new(),
             registered: BTreeMap::new(),
             scanning: BTreeMap::new(),
             registration_counts: BTreeMap::new(),
             unique_count: 0,
             activity: StreamActivity::new(now),
             is_resolving: false,
+            has_advanced: false,
             last_scan_row_at: now,
         }
     }
 
-    pub(super) fn enqueue(&mut self, start: Key) {
-        self.queued.insert(start);
+    pub(super) fn enqueue(&mut self, start: Key, resolved: Timestamp, wasted_scans: u32) {
+        self.queued.insert(turn(resolved, start), wasted_scans);
+    }
+
+    /// Moves the queued pieces to a new stream to the same store, if there are any.
+    pub(super) fn pass_queue_on(&mut self, now: Instant) -> Option<StoreStream> {
+        let queued = std::mem::take(&mut self.queued);
+        (!queued.is_empty()).then(|| StoreStream {
+            queued,
+            ..StoreStream::new(self.endpoint.clone(), now)
+        })
     }
 
     /// Removes and returns the next piece to register, if there is room for its scan.
     pub(super) fn dequeue(&mut self, has_disk: bool) -> Option<Key> {
-        let scans_max = if has_disk {
-            SCANS_MAX_WITH_DISK
-        } else {
-            SCANS_MAX
-        };
-        if self.scanning.len() >= scans_max {
+        let next = self.queued.first_entry()?;
+        if self.scanning.len() >= scans_max(has_disk, *next.get()) {
             return None;
         }
-        self.queued.pop_first()
+        let ((_, start), _) = next.remove_entry();
+        Some(start)
     }
 
     /// Records a registration, and returns its request id. If the request id is unique, the
@@ -123,8 +136,8 @@ impl StoreStream {
     }
 
     /// Removes a piece, with its registration if it has one.
-    pub(super) fn remove(&mut self, start: &Key, id: Option<RegistrationId>) {
-        self.queued.remove(start);
+    pub(super) fn remove(&mut self, start: &Key, resolved: Timestamp, id: Option<RegistrationId>) {
+        self.queued.remove(&turn(resolved, start.clone()));
         if let Some(id) = id {
             self.registered.remove(&id);
             self.scanning.remove(&id);
@@ -132,7 +145,8 @@ impl StoreStream {
     }
 
     pub(super) fn pieces(&self) -> impl Iterator<Item = &Key> {
-        self.registered.values().chain(&self.queued)
+        let queued = self.queued.keys().map(|(_, start)| start);
+        self.registered.values().chain(queued)
     }
 
     /// The age of the oldest registration that has not finished its scan.
@@ -148,6 +162,44 @@ impl StoreStream {
             Duration::ZERO
         } else {
             now.since(self.last_scan_row_at.max(self.activity.scanned_at))
+        }
+    }
+}
+
+/// The position of a piece in the queue.
+fn turn(resolved: Timestamp, start: Key) -> (Timestamp, Key) {
+    plant!(FeedRegistersByKey => (Timestamp::ZERO, start));
+    (resolved, start)
+}
+
+/// The most scans in flight, including that of a piece with this many wasted scans.
+///
+/// A scan that is cut off starts again from its first row. The scans share the link, so each ends
+/// sooner with fewer beside it.
+fn scans_max(has_disk: bool, wasted_scans: u32) -> usize {
+    let most = if has_disk {
+        SCANS_MAX_WITH_DISK
+    } else {
+        SCANS_MAX
+    };
+    most.unbounded_shr(wasted_scans).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_wasted_scan_halves_the_scans_in_flight() {
+        for (has_disk, wasted_scans, expected) in [
+            (false, 0, 8),
+            (false, 1, 4),
+            (false, 3, 1),
+            (false, 99, 1),
+            (true, 0, 3),
+            (true, 1, 1),
+        ] {
+            assert_eq!(scans_max(has_disk, wasted_scans), expected);
         }
     }
 }

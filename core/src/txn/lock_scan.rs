@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use futures_core::Stream;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesOrdered;
@@ -13,10 +14,12 @@ use super::lock::verdict::LockCaller;
 use super::lock::{self, TxnLock};
 use super::resolver::LockResolver;
 use crate::backoff::budget;
-use crate::base::{BackoffKind, Key, KeyRange, Result, Timestamp, boxed};
-use crate::call::{Call, counted};
+use crate::base::error::Advice;
+use crate::base::{BackoffKind, Error, Key, KeyRange, OnDrop, Result, Timestamp, boxed};
+use crate::call::{Call, KeptRowLimit, RowLimit, counted};
 use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{ClientHandle, PARTS_MAX, RequestKind, ScanCursor, SendOptions, send_to};
+use crate::driver::perform::OVERDUE_AFTER;
 use crate::routing::CachedRegion;
 use crate::telemetry::metrics::TxnMeasure;
 
@@ -76,7 +79,8 @@ impl LockScanner {
     pub(crate) async fn collect(mut self) -> Result<Vec<TxnLock>> {
         self.is_one_call = true;
         let mut locks = Vec::new();
-        while let Some(lock) = self.next().await? {
+        let advise = |error: Error| error.advising(Advice::FewerRows);
+        while let Some(lock) = self.next().await.map_err(advise)? {
             locks.push(lock);
         }
         Ok(locks)
@@ -95,17 +99,30 @@ impl LockScanner {
             let max_version = before.as_u64().saturating_sub(1);
 
             self.cursor.list_ahead(cluster, call).await;
-            let regions = self.regions_passed.clamp(1, self.regions_max);
+            let kept_limit = &self.resolver.page_limit;
+            self.cursor
+                .row_limit
+                .adopt(kept_limit.of_scan(&self.cursor.rest));
+            call.row_limit = self.cursor.row_limit;
+            // After a timeout, the responses of further regions would delay the one that is needed.
+            let regions_max = if call.row_limit.rows() < PAGE_SIZE {
+                1
+            } else {
+                self.regions_max
+            };
+            let regions = self.regions_passed.clamp(1, regions_max);
             let mut reads = read_ahead(cluster, call, &self.cursor, regions, max_version);
 
-            while let Some(page) = reads.next().await {
-                let page = page?;
+            while let Some(page) = next_read(&self.cursor, kept_limit, call, &mut reads).await? {
                 // The previous region has changed, so this page does not continue the scan.
                 if page.part.start() != self.cursor.rest.start() {
                     break;
                 }
                 let is_full = page.resume_after.is_some();
+                let before = self.cursor.clone();
                 self.cursor.advance(&page.part, page.resume_after, is_full);
+                self.cursor.row_limit = page.row_limit;
+                kept_limit.on_read(&self.cursor.covered_since(&before));
 
                 let has_locks = !page.locks.is_empty();
                 let is_wanted = |lock: &TxnLock| lock.use_async_commit || !self.only_async_commits;
@@ -181,6 +198,8 @@ struct LockPage {
     locks: Vec<kvrpcpb::LockInfo>,
     /// The last key, if more locks may follow in the region.
     resume_after: Option<Key>,
+    /// The limit of the next page.
+    row_limit: RowLimit,
 }
 
 /// Returns the bound for the start timestamps of a scan: `wanted`, but at most PD's time. TiKV
@@ -220,6 +239,35 @@ fn read_ahead<'a, 'c>(
     reads
 }
 
+/// Waits for the page at the cursor. If that takes
+/// too long, the next page has fewer.
+async fn next_read(
+    cursor: &ScanCursor,
+    kept_limit: &KeptRowLimit,
+    call: &Call<'_>,
+    reads: &mut (impl Stream<Item = Result<LockPage>> + Unpin),
+) -> Result<Option<LockPage>> {
+    let rows = PAGE_SIZE.min(cursor.row_limit.rows());
+    let lower_limit = || {
+        let mut lowered = cursor.row_limit;
+        lowered.on_timeout(rows);
+        kept_limit.keep(&cursor.rest, lowered);
+    };
+    // A caller may also limit its time by dropping the future.
+    let on_drop = OnDrop(|| {
+        if call.now().since(call.io().began()) >= OVERDUE_AFTER {
+            lower_limit();
+        }
+    });
+    let read = reads.next().await.transpose();
+    std::mem::forget(on_drop);
+
+    if read.as_ref().is_err_and(Error::is_wait_for_rows) {
+        lower_limit();
+    }
+    read.map_err(|error| error.advising(Advice::for_page(rows)))
+}
+
 /// Reads a page from the first region of a range.
 async fn read_region(
     cluster: &Arc<Cluster>,
@@ -231,7 +279,7 @@ async fn read_region(
     let (region, mut locks) = read_locks(cluster, call, &range, max_version, PAGE_SIZE).await?;
     // TiKV counts each transaction that shares a lock.
     let holders = locks.iter().map(|lock| lock.shared_lock_infos.len().max(1));
-    let is_full = holders.sum::<usize>() >= PAGE_SIZE as usize;
+    let is_full = holders.sum::<usize>() >= call.rows_requested as usize;
 
     let mut resume_after = None;
     if is_full && let Some(last) = locks.last() {
@@ -251,6 +299,7 @@ async fn read_region(
         part: range.intersect(region.range()),
         locks,
         resume_after,
+        row_limit: call.row_limit,
     })
 }
 
@@ -286,7 +335,10 @@ async fn read_locks(
             ..Default::default()
         }
     };
-    let options = SendOptions::new(RequestKind::Scan);
+    let options = SendOptions {
+        is_divisible: limit != NO_LIMIT,
+        ..SendOptions::new(RequestKind::Scan)
+    };
     loop {
         let start = LookupKey::At(range.start());
         let sent = send_to(cluster, call, start, &options, request);

@@ -8,6 +8,7 @@
 //! A message is one [`Escaped`] line. The fields are not escaped.
 
 mod advertised;
+mod advice;
 pub(crate) mod commit_token;
 mod conflict;
 mod disabled_keyspace;
@@ -26,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) use self::advertised::Advertiser;
+pub(crate) use self::advice::Advice;
 pub use self::conflict::{
     AssertionFailed, ConflictReason, Deadlock, LockType, Locked, WaitFor, WriteConflict,
 };
@@ -436,6 +438,8 @@ pub struct Unavailable {
     pub last: Error,
     /// The causes of the last attempts, oldest first.
     pub recent: Vec<Arc<str>>,
+    /// Set if the call may have had too much to do for the time of its requests.
+    advice: Option<Advice>,
 }
 
 impl fmt::Display for Unavailable {
@@ -466,7 +470,11 @@ impl fmt::Display for Unavailable {
             f,
             "{what}: gave up after {} attempts and {:?} of backoff; last cause: {}",
             self.attempts, self.waited, self.last
-        )
+        )?;
+        match self.advice {
+            Some(advice) => write!(f, "; {advice}"),
+            None => Ok(()),
+        }
     }
 }
 
@@ -485,6 +493,7 @@ impl Unavailable {
             waited,
             last,
             recent,
+            advice: None,
         }
     }
 }
@@ -499,6 +508,8 @@ pub struct DeadlineExceeded {
     pub attempts: u32,
     /// The last error before the deadline, if any.
     pub last: Option<Error>,
+    /// Set if the call may have had too much to do for its time.
+    advice: Option<Advice>,
 }
 
 impl DeadlineExceeded {
@@ -508,6 +519,7 @@ impl DeadlineExceeded {
             waiting_for,
             attempts,
             last,
+            advice: None,
         }
     }
 }
@@ -520,13 +532,16 @@ impl fmt::Display for DeadlineExceeded {
             self.waiting_for
         )?;
         if self.waiting_for == Why::RangeTask {
-            f.write_str("; raise the client's timeout, or lower `regions_per_task` and resume from the last checkpoint")?;
+            f.write_str("; raise the client's timeout, or lower `regions_per_task` and `concurrency`, and resume from the last checkpoint")?;
         }
         if self.attempts > 0 {
             write!(f, ", attempt {}", self.attempts)?;
         }
-        match &self.last {
-            Some(last) => write!(f, "; last cause: {last}"),
+        if let Some(last) = &self.last {
+            write!(f, "; last cause: {last}")?;
+        }
+        match self.advice {
+            Some(advice) => write!(f, "; {advice}"),
             None => Ok(()),
         }
     }

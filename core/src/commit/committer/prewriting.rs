@@ -87,9 +87,11 @@ impl Committer {
     }
 
     fn prewrite_policy(&self, call: &Call<'_>, modes: AllowedModes) -> FanOutPolicy {
-        let mut policy = FanOutPolicy::of_writes(&call.config().txn);
+        let mutations = &self.input.mutations;
+        let primary_len = mutations.items()[mutations.primary()].key.len();
+        let mut policy = FanOutPolicy::of_writes(&call.config().txn, primary_len);
         let is_primary_first = self.as_waiting_commit(call, modes).locks_primary_first();
-        policy.first = is_primary_first.then(|| self.input.mutations.primary());
+        policy.first = is_primary_first.then(|| mutations.primary());
         policy
     }
 

@@ -12,7 +12,7 @@ use crate::cluster::LookupKey;
 use crate::commit::cleanup::commit_request;
 use crate::commit::phase::{self, CommitEvent, Proof};
 use crate::commit::point;
-use crate::dispatch::{CommitParts, RequestKind, SendOptions, cut, send_to};
+use crate::dispatch::{BatchLimit, CommitParts, RequestKind, SendOptions, send_to};
 use crate::routing::CachedRegion;
 use crate::task::until;
 use crate::txn::debug_info::report_rejected_commit;
@@ -132,7 +132,8 @@ impl Committer {
         let from = items.partition_point(|item| !region.range().starts_at_or_before(key(*item)));
         let rest = &items[from..];
         let in_region = &rest[..rest.partition_point(|item| region.contains(key(*item)))];
-        let mut batches = cut(in_region, batch_bytes, |item| key(item).len());
+        let mut batches =
+            BatchLimit::of_writes(batch_bytes, 0).cut(in_region, |item| key(item).len());
         let batch = batches.find(|batch| batch.binary_search(&primary).is_ok());
         batch.unwrap_or(self.input.mutations.primary_alone())
     }

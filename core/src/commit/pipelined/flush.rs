@@ -52,7 +52,8 @@ impl Flush<'_> {
         heartbeat_call: &Call<'_>,
         due: Instant,
     ) -> Result<()> {
-        let mut policy = FanOutPolicy::new(self.config.commit_batch_bytes, concurrency);
+        let mut policy = FanOutPolicy::of_writes(self.config, self.primary.key.len());
+        policy.concurrency = concurrency;
         // Readers can bypass the other locks only once the primary is locked.
         policy.first = self.is_first.then(|| self.mutations.primary());
         let all = (0..self.mutations.len()).collect();

@@ -469,7 +469,10 @@ impl Pipeline {
             key: key_of,
             weight: |_: &Key| 1,
             // Only leaders are certain to have the latest locks.
-            options: SendOptions::new(RequestKind::Write),
+            options: SendOptions {
+                is_divisible: true,
+                ..SendOptions::new(RequestKind::Write)
+            },
             request: |keys: Vec<&Key>| kvrpcpb::BufferBatchGetRequest {
                 keys: to_bytes(keys),
                 version: self.start_ts.as_u64(),
@@ -486,7 +489,8 @@ impl Pipeline {
             },
         };
         let all = (0..keys.len()).collect();
-        fan_out(&self.cluster, &mut call, &work, all, policy).await?;
+        let read = fan_out(&self.cluster, &mut call, &work, all, policy).await;
+        read.map_err(|failed| failed.for_rows(keys.len()))?;
         let mut found = found.into_inner();
         found.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
         Ok(found)

@@ -9,6 +9,7 @@ use super::reroute::BetterRoute;
 use crate::base::{BackoffKind, Error, Result, TransportError, Why};
 use crate::call::Call;
 use crate::dispatch::request::{Relocate, SendOutcome};
+use crate::driver::perform::OVERDUE_AFTER;
 use crate::replica::SelectedReplica;
 use crate::routing::{Effect, Liveness, RegionError, RegionVerdict, RetryDecision};
 use crate::telemetry::metrics::RoutingMeasure;
@@ -32,7 +33,18 @@ impl Attempts<'_> {
 
         let verdict = self.selector.on_region_error(&error, call.now());
         let has_new_regions = self.apply_effects(call, target, &verdict, &error);
-        let cause = error.to_error(self.selector.region().id(), target.store.id());
+        let region = self.selector.region();
+        let mut cause = error.to_error(region.id(), target.store.id());
+        if let (RegionError::NotLeader { leader: None }, Error::Region(refusal)) =
+            (&error, &mut cause)
+        {
+            let peers = region.describe_peers();
+            refusal.message = format!(
+                "{}; it needs a majority of its peers: {peers}",
+                refusal.message
+            )
+            .into();
+        }
         self.last_error = Some(cause.clone());
         if self.options.is_once() && self.may_be_applied {
             return Err(cause);
@@ -177,15 +189,18 @@ impl Attempts<'_> {
         Ok(())
     }
 
-    /// Records a failed attempt. After a timeout, it starts the checks of the route, and lowers the
-    /// row limit of a divisible read.
+    /// Records a failed attempt. After a timeout, it starts the checks of the route. After a long
+    /// wait for the response, it lowers the row limit of a divisible read.
     fn record_transport_error(&mut self, call: &mut Call<'_>, error: &TransportError) {
         self.record_failure(error.may_have_been_sent());
-        // An attempt timeout is short on purpose, and leads to another replica instead.
-        if self.options.is_divisible
-            && call.attempt_timeout().is_none()
-            && error.is_response_timeout()
-        {
+        let may_be_too_large = if error.is_response_timeout() {
+            // An attempt timeout is short on purpose, and leads to another replica instead.
+            call.attempt_timeout().is_none()
+        } else {
+            // A proxy may limit the age of streams.
+            error.may_have_been_sent() && call.ended_at().since(self.sent_at) >= OVERDUE_AFTER
+        };
+        if self.options.is_divisible && may_be_too_large {
             call.row_limit.on_timeout(call.rows_requested);
         }
         match error {

@@ -383,7 +383,8 @@ impl FeedMachine {
         if let Some(piece) = self.pieces.get_mut(range.start()) {
             let open = || StoreStream::new(leader.endpoint.clone(), self.now);
             let stream = self.streams.entry(leader.store).or_insert_with(open);
-            stream.enqueue(range.start().clone());
+            let wasted_scans = piece.state.failures.wasted_scans;
+            stream.enqueue(range.start().clone(), piece.resolved(), wasted_scans);
             piece.state.stage = PieceStage::Queued(leader);
         }
     }
@@ -454,7 +455,8 @@ impl FeedMachine {
 
         let store = piece.state.leader().map(|leader| leader.store);
         if let Some(stream) = store.and_then(|store| self.streams.get_mut(&store)) {
-            stream.remove(start, piece.state.registration().map(Registration::id));
+            let id = piece.state.registration().map(Registration::id);
+            stream.remove(start, piece.resolved(), id);
         }
         let old = std::mem::replace(&mut piece.state.stage, PieceStage::Locating(serial));
         let mut least_delay = Duration::ZERO;

@@ -49,11 +49,32 @@ impl FeedMachine {
         self.now = now;
         let stream = self.streams.get(&store);
         match stream.map(|stream| judge_stream_end(error, &stream.endpoint)) {
-            Some(Ok(interruption)) => self.drop_stream(store, &interruption),
+            Some(Ok(interruption)) => self.replace_stream(store, &interruption),
             Some(Err(error)) => self.end(error),
             None => {}
         }
         self.after_input();
+    }
+
+    /// Like [`Self::drop_stream`], for a stream that has ended by itself.
+    ///
+    /// If the store was serving the stream, a proxy may have ended it, and may end the next one as
+    /// soon. So the pieces that have waited for their turn go first on a new stream, and the others
+    /// get no longer backoff than those that have just advanced. If the store has failed instead,
+    /// the new stream ends too.
+    fn replace_stream(&mut self, store: u64, interruption: &Interruption) {
+        let backoff = self.no_failures().backoff;
+        let Some(stream) = self.streams.get_mut(&store).filter(|it| it.has_advanced) else {
+            return self.drop_stream(store, interruption);
+        };
+        let successor = stream.pass_queue_on(self.now);
+        for start in stream.pieces() {
+            if let Some(piece) = self.pieces.get_mut(start) {
+                piece.state.failures.backoff = backoff.split();
+            }
+        }
+        self.drop_stream(store, interruption);
+        self.streams.extend(successor.map(|stream| (store, stream)));
     }
 
     /// Registers again at a store, after the feed has left a stream that it shared with others.
@@ -193,6 +214,9 @@ impl FeedMachine {
                 }
                 if phase == ScanPhase::Live {
                     self.advance_piece(&start, message.ts.into());
+                    if let Some(stream) = self.streams.get_mut(&store) {
+                        stream.has_advanced |= has_risen;
+                    }
                 }
             }
         }

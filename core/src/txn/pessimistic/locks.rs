@@ -483,7 +483,7 @@ impl LockRollback {
 impl Unlock for LockRollback {
     fn unlock<'a>(&'a self, mut call: Call<'a>) -> BoxFuture<'a, Result<()>> {
         boxed(async move {
-            let mut policy = FanOutPolicy::of_writes(&call.config().txn);
+            let mut policy = FanOutPolicy::of_writes(&call.config().txn, 0);
             policy.continue_on_error = true;
             let work = KeyWork {
                 items: &self.keys,

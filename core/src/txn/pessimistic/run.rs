@@ -106,7 +106,7 @@ impl LockCall {
         let reached = self.reach_for_update_ts(&mut call).await;
         reached.map_err(Failed::unsent)?;
 
-        let mut policy = FanOutPolicy::of_writes(&call.config().txn);
+        let mut policy = FanOutPolicy::of_writes(&call.config().txn, self.wanted.primary.len());
         // The other locks name the primary, so it has to be locked, and kept alive while they
         // wait.
         policy.first = self.wanted.is_first.then_some(0);

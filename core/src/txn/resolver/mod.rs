@@ -33,7 +33,7 @@ use tikv_proto::kvrpcpb;
 use self::cleanup::{CleanupTarget, Cleanups, RegionResolution};
 use self::waits::ResolvingCalls;
 use crate::base::{BackoffKind, Instant, Key, Mutex, Result, Timestamp, boxed};
-use crate::call::Call;
+use crate::call::{Call, KeptRowLimit};
 use crate::cluster::{Cluster, LookupKey};
 use crate::dispatch::{
     FanOutPolicy, KeyRequest, KeyWork, RequestKind, SendOptions, fan_out, key_of, send_to,
@@ -73,6 +73,9 @@ pub(crate) struct LockResolver {
     secondaries: Arc<SecondaryChecks>,
     waits: Arc<ResolvingCalls>,
     pub(crate) abandoned: AbandonedLocks,
+    /// The limit of a page of locks. A call that resolves locks can't be continued, but the next
+    /// one begins with this limit, and finds only the remaining locks.
+    pub(crate) page_limit: KeptRowLimit,
 }
 
 type SecondaryChecks = Flights<SecondaryCheckKey, Result<Option<LockHolderStatus>>>;
@@ -152,6 +155,7 @@ impl LockResolver {
             secondaries: Arc::default(),
             waits: Arc::default(),
             abandoned: AbandonedLocks::default(),
+            page_limit: KeptRowLimit::default(),
         }
     }
 

@@ -6,6 +6,7 @@ mod background_work;
 mod commit_after;
 mod failures;
 mod isolation;
+mod large_batches;
 mod latches;
 mod late_prewrites;
 mod modes;

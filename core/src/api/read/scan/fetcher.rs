@@ -17,9 +17,10 @@ use super::timer::UNPOLLED;
 use crate::api::runtime::Runtime;
 use crate::backoff::budget;
 use crate::base::{Error, Instant, Mutex, OnDrop, Result, boxed};
-use crate::call::{Call, CallOptions, counted};
+use crate::call::{Call, CallOptions, RowLimit, counted};
 use crate::dispatch::ScanCursor;
 use crate::driver::{Driver, Io};
+use crate::plant;
 
 pub(super) struct Fetcher {
     pub(super) driver: Arc<dyn Driver>,
@@ -57,6 +58,8 @@ pub(super) struct FetchWaiter {
     pub(super) is_abandoned: AtomicBool,
     /// The last call was dropped after a long wait. Only then is a dropped request a timeout.
     pub(super) has_waited: AtomicBool,
+    /// The row limit with which the scan continues, once the request has failed.
+    row_limit: OnceLock<RowLimit>,
 }
 
 impl FetchWaiter {
@@ -110,8 +113,17 @@ impl Fetcher {
                     io.expect_wait(true);
                 }
             });
+            let mut row_limit = cursor.row_limit;
             let fetched = source.page(&mut call, cursor, part, requests).await;
             std::mem::forget(on_cancel);
+            if let Err(error) = &fetched {
+                // The call has not seen the timeouts of parts, nor those of reads of values.
+                if error.is_wait_for_rows() {
+                    row_limit.on_timeout(requests.limit);
+                }
+                row_limit.adopt(call.row_limit);
+                shared_waiter.row_limit.get_or_init(|| row_limit);
+            }
 
             // No call receives these errors, so they are left out of the metrics of calls.
             let is_failed_prefetch = is_prefetch && fetched.is_err();
@@ -141,11 +153,12 @@ impl Fetcher {
 
     /// Polls the page request. Returns `None` if the page must be fetched again, as after a failed
     /// prefetch: its error may be outdated, and its deadline is earlier than the caller's.
-    /// `is_new` is set for the first poll of the request.
+    /// `is_new` is set for the first poll of the request. A failure may lower `row_limit`.
     pub(super) fn poll(
         &mut self,
         cx: &mut Context<'_>,
         is_new: bool,
+        row_limit: &mut RowLimit,
     ) -> Poll<Result<Option<Fetched>>> {
         let Some(mut fetch) = self.fetch.take() else {
             return Poll::Ready(Ok(None));
@@ -161,6 +174,9 @@ impl Fetcher {
             self.fetch = Some(fetch);
             return Poll::Pending;
         };
+        if let Some(lowered) = fetch.waiter.row_limit.get() {
+            *row_limit = plant!(ForgetRowLimit => *row_limit, else *lowered);
+        }
         if fetch.is_prefetch || fetch.waiter.is_retried_timeout(&fetched) {
             self.unreturned_error = fetched.as_ref().err().cloned().map(Box::new);
             return Poll::Ready(Ok(fetched.ok()));
@@ -223,7 +239,7 @@ impl Fetcher {
             let io = Io::unmeasured(&driver, "scan");
             io.mark_scan();
             let mut call = Call::new(&io, &options, budget::READ_MS).with_deadline(deadline);
-            let page = source.read(&mut call, &mut cursor, limit).await?;
+            let page = source.read(&mut call, &mut cursor, limit, false).await?;
             arrival.get_or_init(|| io.now());
             Ok(PartRows {
                 page,

@@ -51,6 +51,13 @@ use crate::txn::buffer::UndoMark;
 /// After a temporary error the stream continues, so that a loop which skips the error misses no
 /// row. So `collect` does not end during an outage: use `try_collect` or `into_vec`.
 ///
+/// After a timeout, the next page has a quarter of the rows, down to one, and later pages grow
+/// again. So a caller that continues reaches the end on a slow link too, if one row can arrive in
+/// time. `into_vec` and `count` can't be continued.
+///
+/// A scan returns the rows before a locked one, and waits for the lock only when the caller asks for
+/// the next row.
+///
 /// The stream cannot tell when its consumer stops waiting, so the timeout of its next row runs from
 /// the first poll. The timeout restarts only if the stream is next polled more than 100 ms after
 /// the deadline. After empty regions, the row may come from a response of up to 100 ms before the
@@ -512,7 +519,9 @@ impl Scan {
         }
 
         let fetcher = &mut self.fetcher;
-        let fetched = ready!(fetcher.poll(cx, is_new));
+        let row_limit = self.cursor.row_limit;
+        let fetched = ready!(fetcher.poll(cx, is_new, &mut self.cursor.row_limit));
+        let fetched = fetched.map_err(|error| error.advising(self.plan.advice(row_limit)));
         if let Some(txn) = fetcher.source.txn()
             && !matches!(fetched, Ok(None))
         {
@@ -548,7 +557,7 @@ impl Scan {
             fetcher.call_options.deadline(now).or(deadline)
         };
 
-        let mut requests = self.plan.next(wanted_rows);
+        let mut requests = self.plan.next(wanted_rows, self.cursor.row_limit);
         match self.share.as_ref().map(|share| share.load(Relaxed)) {
             Some(0 | 1) => requests.parts = 0,
             Some(share) => requests.parts = requests.parts.min(share),

@@ -11,6 +11,8 @@
 
 use super::page_size::{DEFAULT_ROWS, PageSize, saturate};
 use crate::base::ProtocolConfig;
+use crate::base::error::Advice;
+use crate::call::RowLimit;
 use crate::dispatch::PARTS_MAX;
 
 /// A part (the request for one region ahead of the scan) may request this many rows even after
@@ -108,6 +110,8 @@ pub(super) struct Requests {
     pub(super) part_rows: u32,
     /// The rows that all parts together may request.
     pub(super) budget: u32,
+    /// Whether the caller takes all rows, so that the page need not end before a locked one.
+    pub(super) awaits_all_locks: bool,
 }
 
 /// The facts about a fetched page that decide the next requests.
@@ -149,10 +153,11 @@ impl ScanPlan {
         }
     }
 
-    pub(super) fn next(&self, wanted_rows: usize) -> Requests {
+    /// The next requests, which together stay within `row_limit`.
+    pub(super) fn next(&self, wanted_rows: usize, row_limit: RowLimit) -> Requests {
         let size = &self.page_size;
         let regions = &self.regions;
-        let budget = self.budget(wanted_rows);
+        let budget = self.budget(wanted_rows).min(row_limit.rows());
         let expects_few = (1..DEFAULT_ROWS as usize).contains(&self.expected_rows);
         let rows = if expects_few {
             wanted_rows.min(self.expected_rows)
@@ -160,6 +165,7 @@ impl ScanPlan {
             wanted_rows
         };
         let limit = size.request_limit(rows, self.is_one_call, self.keys_only);
+        let limit = limit.min(row_limit.rows());
         let parts = regions.parts(budget).min(self.slots.unwrap_or(u32::MAX));
         let starts_parts = parts > 1 && regions.current_rows == 0;
         Requests {
@@ -170,6 +176,16 @@ impl ScanPlan {
             parts: if starts_parts { parts } else { 0 },
             part_rows: regions.part_rows(budget).min(saturate(wanted_rows)),
             budget,
+            awaits_all_locks: self.is_one_call,
+        }
+    }
+
+    /// The advice after a page with this limit has timed out.
+    pub(super) fn advice(&self, row_limit: RowLimit) -> Advice {
+        if self.is_one_call {
+            Advice::FewerRows
+        } else {
+            Advice::for_page(row_limit.rows())
         }
     }
 
@@ -278,7 +294,7 @@ mod tests {
             plan.on_page(page, wanted_rows);
             wanted_rows -= stored;
         }
-        plan.next(wanted_rows)
+        plan.next(wanted_rows, RowLimit::NONE)
     }
 
     #[test]
@@ -315,7 +331,7 @@ mod tests {
             };
             plan.on_page(hidden, limit);
             assert_eq!(
-                plan.next(limit).keys_first,
+                plan.next(limit, RowLimit::NONE).keys_first,
                 keys_first,
                 "{limit} {deletions}"
             );

@@ -107,7 +107,10 @@ impl ScanSource {
         if part.is_some() || fetched.cursor.listing.is_due() || requests.skips_deletions {
             boxed(self.later_page(call, &mut fetched, part, &requests)).await?;
         } else {
-            fetched.page = self.read(call, &mut fetched.cursor, requests.limit).await?;
+            let limit = requests.limit;
+            fetched.page = self
+                .read(call, &mut fetched.cursor, limit, requests.awaits_all_locks)
+                .await?;
         }
         fetched.cursor.keys_only = keys_only;
         fetched.facts.requested = requests.limit;
@@ -174,7 +177,9 @@ impl ScanSource {
                 }
             }
         }
-        fetched.page = self.read(call, &mut fetched.cursor, limit).await?;
+        fetched.page = self
+            .read(call, &mut fetched.cursor, limit, requests.awaits_all_locks)
+            .await?;
         Ok(())
     }
 
@@ -184,8 +189,9 @@ impl ScanSource {
         call: &mut Call<'_>,
         cursor: &mut ScanCursor,
         limit: u32,
+        awaits_all_locks: bool,
     ) -> Result<Page> {
-        let (reads, locked_rows) = match self {
+        let (reads, mut locked_rows) = match self {
             ScanSource::Refused(reason) => return Err(Error::invalid_argument(*reason)),
             ScanSource::Transaction(_) | ScanSource::Raw(..) if cursor.sample_step > 0 => {
                 return Err(Error::invalid_argument(
@@ -199,6 +205,9 @@ impl ScanSource {
             ScanSource::Snapshot(reads) => (reads, LockedRows::Wait),
             ScanSource::Transaction(txn) => (&txn.reads, txn.locked_rows),
         };
+        if locked_rows == LockedRows::Wait && !awaits_all_locks {
+            locked_rows = LockedRows::WaitForFirst;
+        }
         reads.scan_page(call, cursor, limit, locked_rows).await
     }
 }
@@ -209,4 +218,5 @@ fn pass_part(cursor: &mut ScanCursor, before: &ScanCursor, after: &ScanCursor, p
     plant!(LookAheadSkipsRest => cursor.advance(&before.rest, None, false));
     let is_full = after.listing.ended == before.listing.ended;
     cursor.advance(&after.covered_since(before), page.last_key(), is_full);
+    cursor.row_limit.on_response();
 }

@@ -86,13 +86,7 @@ macro_rules! properties {
                 }
             }
 
-            /// Whether this is a scan or a batch get of more than one row.
-            ///
-            /// A transport that limits the size of responses does so only for these, since the
-            /// caller could not make another response smaller. It replies with
-            /// [`TransportError::Refused`](crate::driver::TransportError::Refused), which is not
-            /// retried.
-            pub fn reads_several_rows(&self) -> bool {
+            pub(super) fn has_several_rows(&self) -> bool {
                 match self {
                     $( Command::$variant(request) => false $( || request.$rows.rows() > 1 )?, )*
                     $( Command::$pd_variant(_) )|* => false,

@@ -39,14 +39,14 @@ properties! {
         }
         BufferBatchGet(it) {
             kind: Scan, locks: Untouched, overdue: LeavesUnresponsive, streamed: false,
-            keys: List(&it.keys), rows: [],
+            keys: List(&it.keys), rows: [keys],
             start_ts: Some(it.version), max_ts: Raises(it.version), commits: None, needs: [],
             hazards: [], written: 0,
             error: [Key error], snapshot: true, details: [exec_details_v2],
         }
         ScanLock(it) {
             kind: Scan, locks: Untouched, overdue: LeavesUnresponsive, streamed: false,
-            keys: Range(&it.start_key), rows: [],
+            keys: Range(&it.start_key), rows: [limit],
             start_ts: None, max_ts: Exact(newest_of([it.max_version])), commits: None, needs: [],
             hazards: [], written: 0,
             error: [Key error], snapshot: true, details: [exec_details_v2],

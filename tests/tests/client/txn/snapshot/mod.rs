@@ -3,6 +3,7 @@
 mod empty_values;
 mod in_transactions;
 mod latest_reads;
+mod locks_in_pages;
 mod outdated_copies;
 mod point_reads;
 mod rows;
