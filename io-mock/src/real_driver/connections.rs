@@ -237,6 +237,7 @@ impl Open {
         let slowness = link.slow.filter(|(until, _)| now < *until);
         let latency = self.latency + slowness.map_or(Duration::ZERO, |(_, more)| more / 2);
         let usual = Link::default().latency(latency);
+        let usual = link.rate.map_or(usual, |rate| usual.bytes_per_second(rate));
         let wanted = Condition {
             loses_packets: now < link.cut_until
                 || link.outage == Some(Outage::Blackhole)

@@ -35,6 +35,9 @@
 //!   its leaders have moved, the client does as well as a new one; no outcome becomes worse.
 //! - `side_effects`: calls across zones during and after a fault, and on 100 overloaded stores.
 //!   Checks: the client's checks of health do no lasting harm, and their cost is bounded.
+//! - `slow_work`: scans, batch reads, lock scans, range tasks and feeds on a link that stays slow,
+//!   or whose streams have a limited age. Checks: a caller that continues finishes in a multiple of
+//!   the least time; a call that can't continue says what to change.
 //! - `txn_register`: reads, writes and updates in one call, beside transactions. Checks: each key
 //!   is linearizable; commits are ordered by real time.
 //! - `write_skew`: switch one of two lamps. Checks: never both off if the other one is locked.
@@ -61,8 +64,8 @@
 //!
 //! In seeds whose last digit is 6, messages take no time, and most clients have a timeout near the
 //! time of a commit. A loop of retries without a wait then stops the clock, which is the violation
-//! "retry without a wait". `progress`, `sick_server`, `side_effects` and runs with
-//! `--server-timing false` keep their latency.
+//! "retry without a wait". `progress`, `sick_server`, `side_effects`, `slow_work` and runs
+//! with `--server-timing false` keep their latency.
 //!
 //! # Runs without faults
 //!
@@ -116,6 +119,7 @@ mod serializable;
 mod settling;
 mod sick_server;
 mod side_effects;
+mod slow_work;
 mod tuning;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod txn_register;
@@ -202,6 +206,7 @@ workloads! {
     GroupCommit = group_commit, "group-commit";
     SickServer = sick_server, "sick-server";
     SideEffects = side_effects, "side-effects";
+    SlowWork = slow_work, "slow-work";
 }
 
 /// The shortest time to live of locks in runs without faults, as a time and as a number of the
@@ -325,11 +330,14 @@ impl Workload {
             Workload::Progress => run.fault_free().configure(progress::configure),
             Workload::SickServer => run.fault_free().configure(sick_server::configure),
             Workload::SideEffects => run.fault_free().configure(side_effects::configure),
+            Workload::SlowWork => run.fault_free().configure(slow_work::configure),
             _ => run,
         };
         let (timing, run) = match (self, server_timing) {
-            // That workload tells zones apart by the time of a call.
-            (_, Some(false)) | (Workload::SideEffects, _) => (Timing::default(), run),
+            // These workloads judge calls by the time that the network needs for them.
+            (_, Some(false)) | (Workload::SideEffects | Workload::SlowWork, _) => {
+                (Timing::default(), run)
+            }
             // The bounds of these workloads are multiples of the latency.
             (Workload::Progress | Workload::SickServer, _) => (Timing::full(run.config()), run),
             _ if seed % 10 == 6 => (
@@ -403,7 +411,7 @@ impl Workload {
         // These workloads have outages of their own, in which locks expire.
         if !matches!(
             self,
-            Workload::Progress | Workload::SickServer | Workload::SideEffects
+            Workload::Progress | Workload::SickServer | Workload::SideEffects | Workload::SlowWork
         ) {
             sim.watch_lock_expiry();
         }

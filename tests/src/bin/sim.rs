@@ -61,7 +61,7 @@ struct Options {
     input: Vec<PathBuf>,
     /// admin, append, bank, busy-keys, combined, feed, gc, group-commit, healing, mixed,
     /// pipelined-load, progress, queues, raw-register, replica-reads, scans, serializable, sick-server,
-    /// side-effects, txn-register or write-skew; or `all`, for each seed of each workload.
+    /// side-effects, slow-work, txn-register or write-skew; or `all`, for each seed of each workload.
     #[arg(long, default_value = "bank", value_parser = workloads)]
     workload: WorkloadList,
     /// Allow only these faults, by name, separated by commas.

@@ -33,6 +33,7 @@ const SEEDS: Range<u64> = 0..100;
 const SAMPLE: Range<u64> = 0..4;
 /// Half of these runs have ten minutes in which new connections fail.
 const SIDE_EFFECT_SEEDS: u64 = 16;
+const SLOW_WORK_SEEDS: u64 = 30;
 const WORKLOADS: [Workload; 2] = [Workload::Bank, Workload::RawRegister];
 
 /// With several connections, the driver routes around a silent stream, so its calls succeed even
@@ -122,6 +123,11 @@ fn feeds_survive_every_fault_and_catch_up() {
 #[test]
 fn checks_of_health_do_no_harm() {
     survive(0..SIDE_EFFECT_SEEDS, &[Workload::SideEffects]);
+}
+
+#[test]
+fn slow_work_makes_progress() {
+    survive(0..SLOW_WORK_SEEDS, &[Workload::SlowWork]);
 }
 
 fn survive(seeds: Range<u64>, workloads: &[Workload]) {

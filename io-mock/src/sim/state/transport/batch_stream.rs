@@ -394,8 +394,10 @@ impl SimState {
             Direction::ToServer => &mut connection.last_there,
             Direction::ToClient => &mut connection.last_back,
         };
+        let bandwidth = &mut self.network.bandwidth;
+        let passed_at = bandwidth.pass(now, frame.client, way, frame.bytes.len());
         match self.network.deliver_on_stream(
-            now,
+            passed_at,
             frame.client,
             frame.node,
             last,
@@ -482,7 +484,8 @@ impl SimState {
         if is_second {
             return;
         }
-        let together = self.streams.rng.bool();
+        // A slow link would deliver none of these responses before the last one has passed it.
+        let together = self.streams.rng.bool() && self.network.bandwidth.rate.is_none();
         let groups: Vec<&[(u64, u32, Bytes)]> = if together {
             vec![answers.as_slice()]
         } else {

@@ -30,6 +30,8 @@ use crate::sim::trace::describe_feed;
 
 /// The most messages that a store has sent on a call, and its client has not read.
 const WINDOW: usize = 256;
+/// The time for which the buffers of a call keep a slow link busy.
+const BUFFER_TIME: Duration = Duration::from_secs(1);
 /// The time after which lost messages are sent again.
 const RETRANSMIT: Duration = Duration::from_millis(200);
 /// The time for which a call can lose messages before it breaks.
@@ -265,7 +267,7 @@ impl SimState {
             return Poll::Pending;
         }
         let next = call.inbox.pop_front();
-        let was_full = call.unread >= WINDOW;
+        let was_full = call.unread >= WINDOW || self.network.bandwidth.rate.is_some();
         call.unread = call.unread.saturating_sub(1);
         if matches!(next, Some(Err(_))) {
             self.release_stream(id);
@@ -311,8 +313,13 @@ impl SimState {
         let Some(call) = self.feed_calls.calls.get_mut(&id) else {
             return;
         };
+        // On a slow link, each message is a frame, and the store waits while its buffer is full.
+        let is_slow = self.network.bandwidth.rate.is_some();
+        let is_buffer_full = call.responses.last_arrival > self.now + BUFFER_TIME;
+        let unread_before = call.unread;
         while !(call.has_ended || call.is_broken)
             && call.unread < WINDOW
+            && !(is_slow && (is_buffer_full || call.unread > unread_before))
             && let Some(next) = self.cluster.next_feed_message(now_ms, id)
         {
             let node = call.node;
@@ -327,7 +334,11 @@ impl SimState {
             call.unread += 1;
             call.responses.unsent.push(next);
         }
+        let has_more = is_slow && call.unread > unread_before;
         self.transmit(id, Direction::ToClient);
+        if has_more {
+            self.send_feed_messages(id);
+        }
     }
 
     fn transmit(&mut self, id: FeedCallId, way: Direction) {
@@ -336,9 +347,17 @@ impl SimState {
             return;
         };
         let (now, client, node) = (self.now, call.client, call.node);
+        let bytes = match way {
+            Direction::ToClient if self.network.bandwidth.rate.is_some() => {
+                let messages = call.responses.unsent.iter().flatten();
+                messages.map(Message::encoded_len).sum()
+            }
+            _ => 0,
+        };
         let deliver = |last: &mut Instant| {
             let events = &mut self.fault_events;
-            (self.network).deliver_on_stream(now, client, node, last, way, events)
+            let passed_at = self.network.bandwidth.pass(now, client, way, bytes);
+            (self.network).deliver_on_stream(passed_at, client, node, last, way, events)
         };
         let times = (now, call.stall_max);
         let next = match way {

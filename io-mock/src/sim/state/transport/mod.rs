@@ -1,5 +1,6 @@
 //! The transport of requests and replies between clients and nodes.
 
+mod bandwidth;
 pub(crate) mod batch_stream;
 pub(crate) mod feed_calls;
 pub(crate) mod http_calls;

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use tikv_core::driver::Instant;
 
+use super::bandwidth::Bandwidth;
 use crate::address_book::Node;
 use crate::sim::client_id::ClientId;
 use crate::sim::config::{Latency, SimConfig};
@@ -56,7 +57,7 @@ pub(crate) enum StreamDelivery {
 }
 
 /// The direction of a frame.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Direction {
     /// From the client.
     ToServer,
@@ -102,6 +103,7 @@ pub(crate) struct Network {
     /// The times until which the processes of nodes stand still. Their hosts keep the requests.
     paused: BTreeMap<Node, Instant>,
     pub(crate) zones: Zones,
+    pub(crate) bandwidth: Bandwidth,
     /// The result of all attempts to connect while open connections keep working, as when DNS is
     /// down. It affects only real connections: the simulator has no others than its links.
     #[cfg_attr(not(all(feature = "serve", feature = "workloads")), allow(dead_code))]
@@ -146,6 +148,8 @@ pub(crate) struct LinkState {
     pub(crate) slow: Option<(Instant, Duration)>,
     pub(crate) paused_until: Instant,
     pub(crate) distance: Duration,
+    /// The bytes per second of each connection.
+    pub(crate) rate: Option<u64>,
 }
 
 /// The additional time of a delayed message; sometimes longer than every deadline.
@@ -173,6 +177,7 @@ impl Network {
             late: BTreeMap::new(),
             paused: BTreeMap::new(),
             zones: Zones::default(),
+            bandwidth: Bandwidth::default(),
             failing_connects: None,
             revision: 0,
             real_drivers: None,
@@ -196,6 +201,13 @@ impl Network {
     pub(crate) fn slow_down(&mut self, node: Node, until: Instant, more: Duration) {
         self.revision += 1;
         self.slow.insert(node, (until, more));
+    }
+
+    /// Limits the bytes per second of all clients.
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) fn set_rate(&mut self, rate: Option<u64>) {
+        self.revision += 1;
+        self.bandwidth.rate = rate;
     }
 
     /// Delays all replies of a node by `more`.
@@ -490,6 +502,7 @@ impl Network {
             slow: self.slow.get(&node).copied(),
             paused_until: self.paused_until(node),
             distance: self.zones.distance_of(node),
+            rate: self.bandwidth.rate,
         }
     }
 
