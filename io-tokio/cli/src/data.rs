@@ -16,8 +16,8 @@ use crate::key::word;
 use crate::output::Output;
 use crate::scans::{next_rows, scanner};
 use crate::snapshot::snapshot;
+use crate::steps::Throttle;
 use crate::stream::{is_standard_error_discarded, open_stream};
-use crate::throttle::Throttle;
 use crate::value_limit::ValueLimit;
 
 /// The longest time that `get` spends on a hint about raw data.

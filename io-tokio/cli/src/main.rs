@@ -17,7 +17,7 @@
 //! | `delete` | `delete` |
 //! | `start` | points in time as text |
 //! | `snapshot`, `scans` | the snapshot of `--at`, and long scans |
-//! | `throttle` | smaller steps after a timeout |
+//! | `steps` | smaller steps after a timeout |
 //! | `lease` | a GC barrier that only progress renews |
 //! | `watch`, `feed_events` | `watch`, and its warnings |
 //! | `copy` | `export`, `import`, `mirror` |
@@ -49,8 +49,8 @@ mod scans;
 mod signal;
 mod snapshot;
 mod start;
+mod steps;
 mod stream;
-mod throttle;
 mod units;
 mod value_limit;
 mod watch;

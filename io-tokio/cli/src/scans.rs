@@ -6,7 +6,7 @@ use crate::args::Args;
 use crate::failure::Failure;
 use crate::snapshot::snapshot;
 use crate::start::Start;
-use crate::throttle::Throttle;
+use crate::steps::Throttle;
 
 /// Starts the scan of a range.
 pub(crate) type Scanner = Box<dyn Fn(KeyRange) -> Scan>;

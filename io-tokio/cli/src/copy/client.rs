@@ -17,7 +17,7 @@ use crate::args::Args;
 use crate::background::warn;
 use crate::failure::{Failure, of_raw_write};
 use crate::scans::{Scanner, past_empty_regions};
-use crate::throttle::{Done, Throttle};
+use crate::steps::{Done, Throttle};
 
 /// TiKV has no call that reads the TTLs of several keys.
 const TTL_READS: usize = 256;

@@ -9,7 +9,7 @@ use futures_util::{Stream, stream};
 use tikv::{Error, Key, KeyRange, KvPair, Scan};
 
 use crate::scans::{next_rows, page_bytes};
-use crate::throttle::{Done, Throttle};
+use crate::steps::{Done, Throttle};
 
 /// The rows of a request after the first response that was too large.
 const SMALL_PAGE_ROWS: u32 = 16;

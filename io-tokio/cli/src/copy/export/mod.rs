@@ -28,7 +28,7 @@ use crate::failure::{Failure, Interrupted};
 use crate::lease::Lease;
 use crate::output::{Output, counted, with_strings};
 use crate::signal::{hangup, stop_signal};
-use crate::throttle::Throttle;
+use crate::steps::Throttle;
 
 const BATCH_BYTES: usize = 1 << 20;
 const EMPTY_RANGE_HINT: &str = "check it, `--at`, `--keyspace` and `--raw`";

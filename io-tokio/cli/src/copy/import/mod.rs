@@ -40,7 +40,7 @@ use crate::background::{note, warn};
 use crate::failure::{Failure, Interrupted, UnfinishedWrites};
 use crate::output::{Output, counted, with_strings};
 use crate::signal::stop_signal;
-use crate::throttle::Throttle;
+use crate::steps::Throttle;
 use crate::value_limit::RAW_BYTES_MAX;
 
 pub(crate) async fn run(args: &Args, out: Output, options: &ImportArgs) -> Result<(), Failure> {

@@ -16,7 +16,7 @@ use crate::copy::file::input::{Input, Limits};
 use crate::copy::meter::Meter;
 use crate::copy::tally::Tally;
 use crate::failure::{Failure, Interrupted, is_undetermined};
-use crate::throttle::Throttle;
+use crate::steps::Throttle;
 
 pub(super) const BATCH_BYTES: usize = 1 << 20;
 const CONCURRENT_BATCHES: usize = 8;

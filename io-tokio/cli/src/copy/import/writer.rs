@@ -16,7 +16,7 @@ use crate::copy::records::Record;
 use crate::copy::tally::NoConsent;
 use crate::failure::{Failure, cause, is_temporary, is_undetermined};
 use crate::key::word;
-use crate::throttle::{Done, Throttle};
+use crate::steps::{Done, Throttle};
 
 /// The handling of a key that was missing, but exists when it is written.
 #[derive(Clone, Copy, PartialEq, Eq)]

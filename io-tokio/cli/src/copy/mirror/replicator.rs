@@ -26,7 +26,7 @@ use crate::copy::{RETRY_DELAY, SILENCE_MAX, WRITE_BACKOFF_WEIGHT};
 use crate::failure::{AT_SOURCE, Failure, is_temporary, of_target, slow_link_hint};
 use crate::lease::Lease;
 use crate::output::counted;
-use crate::throttle::{StepLimit, Throttle, step_len};
+use crate::steps::{StepLimit, Throttle, step_len};
 
 /// Transactions run one after the other, so they are larger than those of an import.
 const COPY_BYTES: usize = 4 << 20;

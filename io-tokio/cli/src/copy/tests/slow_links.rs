@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
 use crate::failure::slow_link_hint;
-use crate::throttle::Throttle;
+use crate::steps::Throttle;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
