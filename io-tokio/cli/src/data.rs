@@ -16,7 +16,7 @@ use crate::key::word;
 use crate::output::Output;
 use crate::scans::{next_rows, scanner};
 use crate::snapshot::snapshot;
-use crate::steps::Throttle;
+use crate::steps::StepRunner;
 use crate::stream::{is_standard_error_discarded, open_stream};
 use crate::value_limit::ValueLimit;
 
@@ -138,9 +138,9 @@ pub(crate) async fn scan(args: &Args, out: Output, wanted: &ScanArgs) -> Result<
         rows = rows.keys_only();
     }
     let mut count = 0;
-    let throttle = Throttle::default();
+    let steps = StepRunner::default();
     // Not `Scan::count`, whose timeout would cover the whole range.
-    while let Some(page) = next_rows(&mut rows, &open, &throttle).await? {
+    while let Some(page) = next_rows(&mut rows, &open, &steps).await? {
         count += page.len();
         if wanted.count {
             continue;

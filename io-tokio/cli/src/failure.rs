@@ -17,6 +17,11 @@ pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
 #[error("the result of the write is undetermined: {0}")]
 struct UndeterminedRawWrite(tikv::Error);
 
+/// A failure after a write of the same rows that may have been applied.
+#[derive(Debug, thiserror::Error)]
+#[error("the result of a write is undetermined, and repeating it has failed: {0}")]
+pub(crate) struct AfterUndetermined(pub(crate) Failure);
+
 /// Ctrl-C has ended a command that cleans up first.
 #[derive(Debug, thiserror::Error)]
 #[error("interrupted")]
@@ -44,6 +49,12 @@ pub(crate) fn of_target(failure: impl Into<Failure>) -> Failure {
     }
 }
 
+/// The failure of the last attempt.
+pub(crate) fn last_failure(failure: &Failure) -> &Failure {
+    let last = failure.downcast_ref().map(|AfterUndetermined(last)| last);
+    last.unwrap_or(failure)
+}
+
 /// The client's error, of either cluster.
 pub(crate) fn cause(failure: &Failure) -> Option<&tikv::Error> {
     let of_target = failure.downcast_ref().map(|TargetError(error)| error);
@@ -53,6 +64,7 @@ pub(crate) fn cause(failure: &Failure) -> Option<&tikv::Error> {
 /// Whether a write may or may not have been applied.
 pub(crate) fn is_undetermined(failure: &Failure) -> bool {
     failure.is::<UndeterminedRawWrite>()
+        || failure.is::<AfterUndetermined>()
         || failure.is::<UnfinishedWrites>()
         || cause(failure).is_some_and(tikv::Error::is_undetermined)
 }
@@ -70,17 +82,11 @@ pub(crate) fn is_temporary(failure: &Failure) -> bool {
 pub(crate) trait ClientFailure: From<tikv::Error> {
     /// The client's error, also that of a raw write.
     fn client_error(&self) -> Option<&tikv::Error>;
-
-    fn may_be_applied(&self) -> bool;
 }
 
 impl ClientFailure for tikv::Error {
     fn client_error(&self) -> Option<&tikv::Error> {
         Some(self)
-    }
-
-    fn may_be_applied(&self) -> bool {
-        self.is_undetermined()
     }
 }
 
@@ -89,42 +95,61 @@ impl ClientFailure for Failure {
         let of_raw_write = self.downcast_ref().map(|UndeterminedRawWrite(error)| error);
         of_raw_write.or(cause(self))
     }
-
-    fn may_be_applied(&self) -> bool {
-        is_undetermined(self)
-    }
 }
 
-/// Whether the time has ended during a request to a store, so that fewer bytes might have arrived.
-pub(crate) fn may_be_too_large(error: &tikv::Error) -> bool {
+/// Whether a call has ended while it waited for a store, and `matches` accepts the error of its last
+/// request, if there is one.
+fn has_ended_at_store(error: &tikv::Error, matches: fn(&TransportError) -> bool) -> bool {
     match error {
         tikv::Error::DeadlineExceeded(exceeded) => match &exceeded.last {
-            Some(last) => may_be_too_large(last),
+            Some(last) => has_ended_at_store(last, matches),
             None => matches!(exceeded.waiting_for, Why::Response | Why::CallerDeadline),
         },
-        tikv::Error::Unavailable(unavailable) => may_be_too_large(&unavailable.last),
-        tikv::Error::Undetermined(undetermined) => may_be_too_large(&undetermined.cause),
+        tikv::Error::Unavailable(unavailable) => has_ended_at_store(&unavailable.last, matches),
+        tikv::Error::Undetermined(undetermined) => has_ended_at_store(&undetermined.cause, matches),
         tikv::Error::Transport(failure) => {
-            // A request also waits unsent, behind others that fill the link.
-            let is_cut_off = matches!(
-                failure.error,
-                TransportError::Deadline { .. }
-                    | TransportError::Broken { .. }
-                    | TransportError::Status { .. }
-            );
-            is_cut_off && failure.store.is_some() && error.is_temporary()
+            matches(&failure.error) && failure.store.is_some() && error.is_temporary()
         }
         _ => false,
     }
 }
 
-/// The words to append to a failure that a slow link may have caused. Otherwise they are empty.
-pub(crate) fn slow_link_hint(failure: &Failure) -> &'static str {
-    if failure.client_error().is_some_and(may_be_too_large) {
-        "; on a slow link, raise `--timeout`, and any time limit of a proxy"
-    } else {
-        ""
+/// Whether the time has ended during a request to a store, so that fewer bytes might have arrived.
+pub(crate) fn may_be_too_large(error: &tikv::Error) -> bool {
+    use TransportError::{Broken, Deadline, Status};
+    // A request also waits unsent, behind others that fill the link.
+    has_ended_at_store(error, |it| {
+        matches!(it, Deadline { .. } | Broken { .. } | Status { .. })
+    })
+}
+
+/// Whether a request was sent, and got no response in time.
+fn is_response_timeout(error: &TransportError) -> bool {
+    use TransportError::{Deadline, Status};
+    const DEADLINE_EXCEEDED: u32 = 4;
+    matches!(
+        error,
+        Deadline { sent: true, .. }
+            | Status {
+                code: DEADLINE_EXCEEDED,
+                ..
+            }
+    )
+}
+
+/// The message of a failure. The library's advice after a timeout is for programs, and is replaced.
+pub(crate) fn message(failure: &Failure) -> String {
+    let mut message = failure.to_string();
+    let Some(error) = last_failure(failure).client_error() else {
+        return message;
+    };
+    if let Some(advice) = message.find("; if the store is healthy,") {
+        message.truncate(advice);
     }
+    if has_ended_at_store(error, is_response_timeout) {
+        message += "; on a slow link, raise `--timeout`, and any time limit of a proxy";
+    }
+    message
 }
 
 /// Classifies the error of a raw write. The client repeats such a write after a lost response, and
@@ -157,7 +182,7 @@ pub(crate) fn report(result: Result<(), Failure>) -> ExitCode {
     let Err(failure) = ignore_closed_pipe(result) else {
         return ExitCode::SUCCESS;
     };
-    let message = with_hint(&failure, failure.is::<TargetError>()) + slow_link_hint(&failure);
+    let message = with_hint(message(&failure), failure.is::<TargetError>());
     print(format_args!("{ERROR}error:{ERROR:#} "), message);
     match is_undetermined(&failure) {
         true => ExitCode::from(UNDETERMINED),

@@ -6,7 +6,7 @@ use crate::args::Args;
 use crate::failure::Failure;
 use crate::snapshot::snapshot;
 use crate::start::Start;
-use crate::steps::Throttle;
+use crate::steps::StepRunner;
 
 /// Starts the scan of a range.
 pub(crate) type Scanner = Box<dyn Fn(KeyRange) -> Scan>;
@@ -26,14 +26,14 @@ pub(crate) async fn scanner(args: &Args, at: Option<Start>) -> Result<Scanner, F
 pub(crate) async fn next_rows(
     scan: &mut Scan,
     open: &dyn Fn(KeyRange) -> Scan,
-    throttle: &Throttle,
+    steps: &StepRunner,
 ) -> tikv::Result<Option<Vec<KvPair>>> {
     let responds = async |scan: &Scan| {
         let mut first = open(scan.remaining()).keys_only().limit(1);
         first.try_next().await.is_ok()
     };
     let size = |page: &Option<Vec<KvPair>>| page.as_deref().map_or(0, page_bytes);
-    Box::pin(throttle.next_page(scan, past_empty_regions, responds, size)).await
+    Box::pin(steps.next_page(scan, past_empty_regions, responds, size)).await
 }
 
 pub(crate) fn page_bytes(page: &[KvPair]) -> usize {

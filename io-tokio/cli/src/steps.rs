@@ -19,12 +19,14 @@ use crate::failure::{ClientFailure, may_be_too_large};
 const LIMIT_BYTES_MAX: usize = 16 << 20;
 /// Each request has a timeout of its own, so steps stay short even if a call may take minutes.
 const FAST_STEP_MAX: Duration = Duration::from_secs(10);
-/// A [`Ceiling`] lasts this many times as long as the step that has failed.
-const CEILING_TIMEOUTS: u32 = 4;
+/// The number of steps that stay small after growth has led to a timeout. It is not a time, so that
+/// these steps delay a fast link only briefly.
+const CAPPED_STEPS: u32 = 16;
 /// The locks of a write that has timed out expire within this time.
 const LOCKS_TIME: Duration = Duration::from_secs(30);
-/// A page of a scan has one row after at most so many timeouts.
-const PAGE_TIMEOUTS_MAX: u32 = 8;
+/// The timeouts in a row that end a scan although its store responds. A page has one row after at
+/// most six. The others leave time for the abandoned pages, which the link may still be carrying.
+const PAGE_TIMEOUTS_MAX: u32 = 10;
 
 /// The size of the steps after a timeout. No I/O, no clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,16 +34,10 @@ pub(crate) struct StepLimit {
     bytes: usize,
     /// A step of twice the size still fits if a step takes less than this.
     fast: Duration,
-    ceiling: Option<Ceiling>,
-}
-
-/// Stops the growth for a while after it has led to a timeout. The time of a step does not show
-/// that a proxy will reset the stream of a longer one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Ceiling {
-    bytes: usize,
-    /// The time of the steps after which it ends.
-    time_left: Duration,
+    /// The next `capped_steps` steps have at most so many bytes. The time of a step does not show
+    /// that a proxy will reset the stream of a longer one.
+    cap_bytes: usize,
+    capped_steps: u32,
 }
 
 impl StepLimit {
@@ -49,18 +45,18 @@ impl StepLimit {
         StepLimit {
             bytes: 0,
             fast: FAST_STEP_MAX.min(waited / 4),
-            ceiling: None,
+            cap_bytes: 0,
+            capped_steps: 0,
         }
     }
 
     /// As [`after_timeout`](Self::after_timeout), for a step of so many bytes under `earlier`.
     pub(crate) fn after_failed_step(earlier: Option<Self>, bytes: usize, waited: Duration) -> Self {
-        let ceiling = earlier.map(|_| Ceiling {
-            bytes: bytes / 4,
-            time_left: CEILING_TIMEOUTS * waited,
-        });
+        // If the step was far below its limit, the cause is an outage.
+        let has_grown = earlier.is_some_and(|limit| bytes > limit.bytes / 2);
         StepLimit {
-            ceiling,
+            cap_bytes: bytes / 4,
+            capped_steps: if has_grown { CAPPED_STEPS } else { 0 },
             ..Self::after_timeout(waited)
         }
     }
@@ -77,17 +73,15 @@ impl StepLimit {
         } else {
             self.bytes
         };
-        let ceiling = self.ceiling.and_then(|ceiling| {
-            let time_left = ceiling.time_left.checked_sub(took)?;
-            Some(Ceiling {
-                time_left,
-                ..ceiling
-            })
-        });
-        let bytes = ceiling.map_or(bytes, |ceiling| bytes.min(ceiling.bytes));
+        let bytes = if self.capped_steps > 0 {
+            bytes.min(self.cap_bytes)
+        } else {
+            bytes
+        };
+        let capped_steps = self.capped_steps.saturating_sub(1);
         (bytes < LIMIT_BYTES_MAX).then_some(StepLimit {
             bytes,
-            ceiling,
+            capped_steps,
             ..self
         })
     }
@@ -104,24 +98,47 @@ pub(crate) fn step_len(limit: Option<StepLimit>, sizes: impl Iterator<Item = usi
     fitting.count()
 }
 
-/// The limit of the steps that share one direction of a link. Its clones share their state.
+/// The reaction to a step that has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reaction {
+    /// The step has met the locks of an earlier one, which will expire.
+    Repeat,
+    TryOneRow,
+    /// The steps that are waiting fail too.
+    FailAll,
+    Fail,
+}
+
+fn reaction(error: &Error, is_smallest: bool, may_have_locks: bool) -> Reaction {
+    if may_have_locks && is_wait_for_lock(error) {
+        Reaction::Repeat
+    } else if may_be_too_large(error) && !is_smallest {
+        Reaction::TryOneRow
+    } else if error.is_temporary() || error.is_undetermined() {
+        Reaction::FailAll
+    } else {
+        Reaction::Fail
+    }
+}
+
+/// Runs the steps that share one direction of a link. Its clones share their state.
 #[derive(Clone, Default)]
-pub(crate) struct Throttle(Rc<State>);
+pub(crate) struct StepRunner(Rc<State>);
 
 #[derive(Default)]
 struct State {
     limit: Cell<Option<StepLimit>>,
     /// While there is a limit, steps run one at a time.
-    turns: RwLock<()>,
+    permits: RwLock<()>,
     /// The end of the last step that has timed out, and may have left locks.
     timed_out_at: Cell<Option<Instant>>,
     /// The timeout that has ended the work. Each waiting step would otherwise add its own.
     failure: OnceCell<Error>,
 }
 
-type Turn<'a> = Either<RwLockReadGuard<'a, ()>, RwLockWriteGuard<'a, ()>>;
+type Permit<'a> = Either<RwLockReadGuard<'a, ()>, RwLockWriteGuard<'a, ()>>;
 
-impl Throttle {
+impl StepRunner {
     /// Passes the first items to `step`, and returns their number and its result.
     ///
     /// `step` must be safe to repeat. It also gets the timeout that replaces its own, if any.
@@ -131,13 +148,9 @@ impl Throttle {
         size: impl Fn(&I) -> usize,
         step: impl AsyncFn(&[I], Option<Duration>) -> Result<Done<T>, E>,
     ) -> Result<(usize, T), E> {
-        let mut undetermined = None;
         let mut timeout = None;
-        let failure = loop {
-            let _turn = match self.turn().await {
-                Ok(turn) => turn,
-                Err(error) => break error.into(),
-            };
+        loop {
+            let _permit = self.acquire().await?;
             let limit = self.0.limit.get();
             let len = match timeout {
                 Some(_) => items.len().min(1),
@@ -151,33 +164,31 @@ impl Throttle {
                 }
                 Err(failure) => failure,
             };
-            // Under a ceiling, larger steps have succeeded. So the cause is a region that hangs.
-            let is_final = limit.is_some_and(|it| len == 1 || it.ceiling.is_some());
+            let Some(error) = failure.client_error() else {
+                return Err(failure);
+            };
+            // Under a cap, larger steps have succeeded. So the cause is a region that hangs.
+            let is_smallest =
+                timeout.is_some() || limit.is_some_and(|it| len == 1 || it.capped_steps > 0);
             let timed_out_at = self.0.timed_out_at.get();
             let may_have_locks = timed_out_at.is_some_and(|at| started < at + LOCKS_TIME);
-            match failure.client_error() {
-                Some(error) if may_have_locks && is_wait_for_lock(error) => {
-                    undetermined = undetermined.or(Some(failure).filter(E::may_be_applied));
-                    continue;
+            match reaction(error, is_smallest, may_have_locks) {
+                Reaction::Repeat => {}
+                Reaction::TryOneRow => {
+                    let waited = started.elapsed();
+                    let bytes = items[..len].iter().map(&size).sum();
+                    let limit = StepLimit::after_failed_step(limit, bytes, waited);
+                    self.0.limit.set(Some(limit));
+                    self.0.timed_out_at.set(Some(Instant::now()));
+                    timeout = Some(waited / 2);
                 }
-                Some(error) if may_be_too_large(error) && !is_final && timeout.is_none() => {}
-                Some(error) if error.is_temporary() || error.is_undetermined() => {
+                Reaction::FailAll => {
                     self.give_up(error.clone());
-                    break failure;
+                    return Err(failure);
                 }
-                _ => return Err(failure),
+                Reaction::Fail => return Err(failure),
             }
-            let waited = started.elapsed();
-            let bytes = items[..len].iter().map(&size).sum();
-            self.0
-                .limit
-                .set(Some(StepLimit::after_failed_step(limit, bytes, waited)));
-            self.0.timed_out_at.set(Some(Instant::now()));
-            timeout = Some(waited / 2);
-            undetermined = undetermined.or(Some(failure).filter(E::may_be_applied));
-        };
-        // The exit status must report a write whose result is unknown.
-        Err(undetermined.unwrap_or(failure))
+        }
     }
 
     /// Reads the next page of a scan, which the library makes smaller after each timeout.
@@ -190,7 +201,7 @@ impl Throttle {
         responds: impl AsyncFn(&S) -> bool,
         size: impl Fn(&T) -> usize,
     ) -> tikv::Result<T> {
-        let mut turn = self.turn().await?;
+        let mut permit = self.acquire().await?;
         let mut timeouts = 0;
         loop {
             let started = Instant::now();
@@ -203,31 +214,29 @@ impl Throttle {
                 Err(error) => return Err(error),
             };
             let waited = started.elapsed();
-            // Only the message shows that the page had one row.
-            let is_smallest = timeouts == PAGE_TIMEOUTS_MAX
-                || error.to_string().contains("the call needs more time");
-            if is_smallest && matches!(turn, Either::Right(_)) {
+            timeouts += 1;
+            if timeouts == PAGE_TIMEOUTS_MAX {
                 return Err(self.give_up(error));
             }
-            timeouts += 1;
             self.0.limit.set(Some(StepLimit::after_timeout(waited)));
-            drop(turn);
-            turn = self.turn().await?;
+            drop(permit);
+            permit = self.acquire().await?;
             if tokio::time::timeout(waited / 2, responds(scan)).await != Ok(true) {
                 return Err(self.give_up(error));
             }
         }
     }
 
-    async fn turn(&self) -> tikv::Result<Turn<'_>> {
-        let shared = self.0.turns.read().await;
-        let turn = if self.0.limit.get().is_none() {
+    /// Waits until a step may start.
+    async fn acquire(&self) -> tikv::Result<Permit<'_>> {
+        let shared = self.0.permits.read().await;
+        let permit = if self.0.limit.get().is_none() {
             Either::Left(shared)
         } else {
             drop(shared);
-            Either::Right(self.0.turns.write().await)
+            Either::Right(self.0.permits.write().await)
         };
-        self.0.failure.get().cloned().map_or(Ok(turn), Err)
+        self.0.failure.get().cloned().map_or(Ok(permit), Err)
     }
 
     fn on_step(&self, bytes: usize, took: Duration) {
@@ -256,6 +265,9 @@ pub(crate) struct Done<T> {
 
 #[cfg(test)]
 mod tests {
+    use tikv::driver::Why;
+    use tikv::error::DeadlineExceeded;
+
     use super::*;
 
     #[test]
@@ -281,13 +293,33 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_that_has_grown_into_a_timeout_stays_lower_for_four_timeouts() {
+    fn only_a_limit_that_has_grown_into_a_timeout_stays_lower_for_some_steps() {
         let waited = Duration::from_secs(8);
-        let earlier = Some(StepLimit::after_timeout(waited));
-        let mut limit = StepLimit::after_failed_step(earlier, 4000, waited);
-        for second in 1..=33 {
-            limit = limit.after_step(1000, Duration::from_secs(1)).unwrap();
-            assert_eq!(limit.bytes, if second <= 32 { 1000 } else { 2000 });
+        for (bytes, capped_steps) in [(4000, CAPPED_STEPS), (100_000, 0)] {
+            let earlier = StepLimit {
+                bytes,
+                ..StepLimit::after_timeout(waited)
+            };
+            let mut limit = StepLimit::after_failed_step(Some(earlier), 4000, waited);
+            for step in 0..=capped_steps {
+                limit = limit.after_step(1000, Duration::from_secs(1)).unwrap();
+                assert_eq!(limit.bytes, if step < capped_steps { 1000 } else { 2000 });
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_timeout_of_a_step_that_can_shrink_leads_to_one_row() {
+        let exceeded = |why| Error::DeadlineExceeded(Box::new(DeadlineExceeded::new(why, 1, None)));
+        for (error, is_smallest, may_have_locks, expected) in [
+            (exceeded(Why::Response), false, false, Reaction::TryOneRow),
+            (exceeded(Why::Response), false, true, Reaction::TryOneRow),
+            (exceeded(Why::Response), true, true, Reaction::FailAll),
+            (exceeded(Why::QueuedReads), false, false, Reaction::FailAll),
+            (Error::Closed, false, true, Reaction::Fail),
+        ] {
+            let found = reaction(&error, is_smallest, may_have_locks);
+            assert_eq!(found, expected, "{error}, {is_smallest}, {may_have_locks}");
         }
     }
 

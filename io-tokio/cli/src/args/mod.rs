@@ -602,6 +602,9 @@ impl Args {
         config.keyspace = self.keyspace.as_deref().map(Into::into);
         config.tls = tls(&self.ca, &self.cert, &self.client_key);
         match &self.command {
+            // With any limit, pages have their own connections and are cancelled at their timeout.
+            // So the next request does not wait behind a page that was too large.
+            Command::Scan(_) => config.grpc.max_read_bytes = u32::MAX as usize,
             Command::Export(export) => export.limit.apply(&mut config),
             Command::Mirror(mirror) => mirror.limit.apply(&mut config),
             Command::Import(import) => {

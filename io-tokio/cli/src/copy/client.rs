@@ -17,7 +17,7 @@ use crate::args::Args;
 use crate::background::warn;
 use crate::failure::{Failure, of_raw_write};
 use crate::scans::{Scanner, past_empty_regions};
-use crate::steps::{Done, Throttle};
+use crate::steps::{Done, StepRunner};
 
 /// TiKV has no call that reads the TTLs of several keys.
 const TTL_READS: usize = 256;
@@ -27,7 +27,7 @@ const PROBE_TIME: Duration = Duration::from_secs(5);
 /// The rows of a range in a snapshot.
 pub(crate) fn rows_of(snapshot: Snapshot, range: KeyRange) -> Rows {
     let open = move |rest| snapshot.scan(rest);
-    without_ttls(paging::scan(range, open, Throttle::default()))
+    without_ttls(paging::scan(range, open, StepRunner::default()))
 }
 
 fn without_ttls(pages: impl Stream<Item = tikv::Result<Vec<KvPair>>> + 'static) -> Rows {
@@ -134,10 +134,10 @@ impl Client {
     }
 
     /// The present rows of a range.
-    pub(crate) async fn scan(&self, range: KeyRange, throttle: &Throttle) -> tikv::Result<Rows> {
+    pub(crate) async fn scan(&self, range: KeyRange, steps: &StepRunner) -> tikv::Result<Rows> {
         let scanner = Rc::new(self.scanner().await?);
         // No page is read ahead, so that a value and its TTL are read at almost the same time.
-        let pages = paging::scan(range, move |rest| scanner(rest), throttle.clone());
+        let pages = paging::scan(range, move |rest| scanner(rest), steps.clone());
         Ok(self.with_ttls(pages))
     }
 
@@ -166,19 +166,19 @@ impl Client {
     pub(crate) async fn current_rows(
         &self,
         batch: &Batch,
-        throttle: &Throttle,
+        steps: &StepRunner,
     ) -> tikv::Result<Rows> {
         if let Some(span) = &batch.span {
-            return self.scan(span.clone(), throttle).await;
+            return self.scan(span.clone(), steps).await;
         }
         Ok(self.get(
             batch.rows.iter().map(|row| row.key.clone()).collect(),
-            throttle,
+            steps,
         ))
     }
 
     /// The present rows of keys, in their order.
-    pub(crate) fn get(&self, keys: Vec<Key>, throttle: &Throttle) -> Rows {
+    pub(crate) fn get(&self, keys: Vec<Key>, steps: &StepRunner) -> Rows {
         let client = self.clone();
         let read = async move |keys: &[Key], timeout: Option<Duration>| {
             let client = timeout.map_or_else(|| client.clone(), |it| client.with_timeout(it));
@@ -189,7 +189,7 @@ impl Client {
             let found = |(key, value): (&Key, Option<_>)| Some(KvPair::new(key, value?));
             Ok(keys.iter().zip(values).filter_map(found).collect())
         };
-        self.with_ttls(paging::get(keys, read, throttle.clone()))
+        self.with_ttls(paging::get(keys, read, steps.clone()))
     }
 
     /// Reads all TTLs of a page before it returns a row. A TTL that arrived while the consumer
@@ -200,10 +200,10 @@ impl Client {
             _ => return without_ttls(pages),
         };
         // Unlike the pages, these reads also fill the link towards the stores.
-        let throttle = Throttle::default();
+        let steps = StepRunner::default();
         let pages = pages.and_then(move |page| {
             let rows = page.into_iter().filter_map(row).collect();
-            read_ttls(client.clone(), rows, throttle.clone())
+            read_ttls(client.clone(), rows, steps.clone())
         });
         let rows = pages.map_ok(|rows| stream::iter(rows.into_iter().map(Ok)));
         rows.try_flatten().boxed_local()
@@ -259,11 +259,7 @@ impl Client {
 }
 
 /// The rows that still exist, with their TTLs.
-async fn read_ttls(
-    client: RawClient,
-    rows: Vec<Row>,
-    throttle: Throttle,
-) -> tikv::Result<Vec<Row>> {
+async fn read_ttls(client: RawClient, rows: Vec<Row>, steps: StepRunner) -> tikv::Result<Vec<Row>> {
     let size = |row: &Row| row.key.len() + ROW_OVERHEAD;
     let read = async |rows: &[Row], timeout: Option<Duration>| {
         let client = timeout.map_or_else(|| client.clone(), |it| client.with_timeout(it));
@@ -274,9 +270,7 @@ async fn read_ttls(
     };
     let mut found = Vec::new();
     while found.len() < rows.len() {
-        let (_, part) = throttle
-            .next_step(&rows[found.len()..], size, &read)
-            .await?;
+        let (_, part) = steps.next_step(&rows[found.len()..], size, &read).await?;
         found.extend(part);
     }
     Ok(found.into_iter().flatten().collect())

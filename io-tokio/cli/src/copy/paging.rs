@@ -9,7 +9,7 @@ use futures_util::{Stream, stream};
 use tikv::{Error, Key, KeyRange, KvPair, Scan};
 
 use crate::scans::{next_rows, page_bytes};
-use crate::steps::{Done, Throttle};
+use crate::steps::{Done, StepRunner};
 
 /// The rows of a request after the first response that was too large.
 const SMALL_PAGE_ROWS: u32 = 16;
@@ -26,16 +26,16 @@ const UNKNOWN_ROW_BYTES: usize = 1 << 20;
 pub(crate) fn scan(
     range: KeyRange,
     open: impl Fn(KeyRange) -> Scan + Clone,
-    throttle: Throttle,
+    steps: StepRunner,
 ) -> impl Stream<Item = tikv::Result<Vec<KvPair>>> {
     let start = (open(range).prefetch(0), PageLimit::default());
     stream::try_unfold(start, move |(mut scan, mut limit)| {
         let open = open.clone();
-        let throttle = throttle.clone();
+        let steps = steps.clone();
         async move {
             loop {
                 let before = limit.rows;
-                let read = next_rows(&mut scan, &open, &throttle).await;
+                let read = next_rows(&mut scan, &open, &steps).await;
                 let page = match read {
                     Ok(None) => return Ok(None),
                     Ok(Some(page)) => {
@@ -87,14 +87,14 @@ impl PageLimit {
 pub(crate) fn get(
     keys: Vec<Key>,
     read: impl AsyncFn(&[Key], Option<Duration>) -> tikv::Result<Vec<KvPair>>,
-    throttle: Throttle,
+    steps: StepRunner,
 ) -> impl Stream<Item = tikv::Result<Vec<KvPair>>> {
     let gets = Gets {
         keys,
         start: 0,
         rows_max: None,
         row_bytes: UNKNOWN_ROW_BYTES,
-        throttle,
+        steps,
     };
     stream::try_unfold((gets, read), async |(mut gets, read)| {
         let page = gets.next_page(&read).await?;
@@ -110,7 +110,7 @@ struct Gets {
     rows_max: Option<u32>,
     /// The expected size of the next rows.
     row_bytes: usize,
-    throttle: Throttle,
+    steps: StepRunner,
 }
 
 impl Gets {
@@ -132,7 +132,7 @@ impl Gets {
                     bytes,
                 })
             };
-            match self.throttle.next_step(&rest[..len], size, &counted).await {
+            match self.steps.next_step(&rest[..len], size, &counted).await {
                 Ok((len, page)) => {
                     self.start += len;
                     // A few small or missing rows must not make the next page large.

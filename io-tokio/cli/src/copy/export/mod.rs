@@ -28,7 +28,7 @@ use crate::failure::{Failure, Interrupted};
 use crate::lease::Lease;
 use crate::output::{Output, counted, with_strings};
 use crate::signal::{hangup, stop_signal};
-use crate::steps::Throttle;
+use crate::steps::StepRunner;
 
 const BATCH_BYTES: usize = 1 << 20;
 const EMPTY_RANGE_HINT: &str = "check it, `--at`, `--keyspace` and `--raw`";
@@ -106,7 +106,7 @@ pub(super) async fn export<F: Future<Output = ()>>(
             let snapshot = client.snapshot_at(timestamp);
             (rows_of(snapshot.clone(), rest), Some(snapshot))
         }
-        raw => (raw.scan(rest, &Throttle::default()).await?, None),
+        raw => (raw.scan(rest, &StepRunner::default()).await?, None),
     };
     let is_on_terminal = partial.is_none() && io::stdout().is_terminal();
     let meter = Meter::new("exporting", options.limit.rate, !is_on_terminal);

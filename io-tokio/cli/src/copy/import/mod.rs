@@ -23,7 +23,7 @@ use tikv::error::Escaped;
 use self::deletions::Deletions;
 use self::guard::Guard;
 use self::pass::{BATCH_BYTES, Pass, Stop};
-use self::writer::{Existing, Writer};
+use self::writer::{Existing, SecondClient, Writer};
 use super::batch::{Row, unix_time};
 use super::client::Client;
 use super::comparison::{DIFFERENCES_PER_CHUNK, Difference, EXPIRY_TOLERANCE};
@@ -37,10 +37,10 @@ use super::tally::{Consent, NoConsent};
 use super::{CLEAN_UP_TIME, STOP_GRACE, records, warnings};
 use crate::args::{Args, ImportArgs};
 use crate::background::{note, warn};
-use crate::failure::{Failure, Interrupted, UnfinishedWrites};
+use crate::failure::{Failure, Interrupted, UnfinishedWrites, last_failure};
 use crate::output::{Output, counted, with_strings};
 use crate::signal::stop_signal;
-use crate::steps::Throttle;
+use crate::steps::StepRunner;
 use crate::value_limit::RAW_BYTES_MAX;
 
 pub(crate) async fn run(args: &Args, out: Output, options: &ImportArgs) -> Result<(), Failure> {
@@ -74,7 +74,8 @@ pub(crate) async fn run(args: &Args, out: Output, options: &ImportArgs) -> Resul
     if options.check {
         return check(input, kind, args, out).await;
     }
-    let client = Client::connect(args, kind, &input.range.clone().unwrap_or_default()).await?;
+    let range = input.range.clone().unwrap_or_default();
+    let client = Client::connect(args, kind, &range).await?;
     match &client {
         _ if options.verify => {}
         Client::Transactional(client) => warnings::of_stores(client, "").await,
@@ -91,6 +92,7 @@ pub(crate) async fn run(args: &Args, out: Output, options: &ImportArgs) -> Resul
         limits: limits(&client, kind, args),
         stop: stop_signal(STOP_GRACE)?.boxed_local().shared(),
         client,
+        second_client: Client::connect(args, kind, &range).boxed_local().shared(),
         timeout: args.copy_timeout(),
         options,
     };
@@ -104,7 +106,12 @@ pub(crate) async fn run(args: &Args, out: Output, options: &ImportArgs) -> Resul
             .await
             .and_then(|imported| imported.print(out))
     };
-    importer.client.close(args, ended).await
+    let close_second = async {
+        if let Some(Ok(Client::Transactional(client))) = importer.second_client.peek() {
+            client.clone().close(CLEAN_UP_TIME).await;
+        }
+    };
+    tokio::join!(importer.client.close(args, ended), close_second).0
 }
 
 pub(super) fn open(name: &str, reader: Reader, options: &ImportArgs) -> Result<Input, Failure> {
@@ -168,6 +175,7 @@ pub(super) fn limits(client: &Client, kind: Kind, args: &Args) -> Limits {
 
 pub(super) struct Importer<'a> {
     pub(super) client: Client,
+    pub(super) second_client: SecondClient<'a>,
     /// The timeout of the passes' calls. The reads before them have the shorter one of `client`.
     pub(super) timeout: Duration,
     pub(super) limits: Limits,
@@ -242,12 +250,12 @@ impl Importer<'_> {
             false if self.options.only_missing => Existing::Keep,
             false => Existing::Fail,
         };
-        let writer = Writer::new(client, existing, self.timeout);
+        let writer = Writer::new(client, self.second_client.clone(), existing, self.timeout);
         let imported = self.write(prepared, may_have_rows, &writer).await?;
         // With `--only-missing`, the range can still have the values from before another import.
         if let Some(range) = range.filter(|_| existing != Existing::Keep) {
             for record in records.iter().filter(|it| it.is_completed_by(&range)) {
-                writer.remove(record).await?;
+                writer.write(vec![Difference::Extra(record.key())]).await?;
             }
         }
         Ok(imported)
@@ -302,7 +310,7 @@ impl Importer<'_> {
         if let Some(Row { key, value, .. }) = first
             && let Some(found) = self
                 .client
-                .get(vec![key], &Throttle::default())
+                .get(vec![key], &StepRunner::default())
                 .try_next()
                 .await?
             && found.value == value
@@ -320,7 +328,7 @@ impl Importer<'_> {
         &self,
         prepared: Prepared,
         may_have_rows: bool,
-        writer: &Writer,
+        writer: &Writer<'_>,
     ) -> Result<Imported, Failure> {
         let pass = self.pass("importing", may_have_rows, Some(prepared.checksums));
         let guard = RefCell::new(self.guard(&prepared.input.range));
@@ -355,7 +363,7 @@ impl Importer<'_> {
         );
         ended.inspect_err(|failure| {
             let options = self.options;
-            let advice = if failure.is::<NoConsent>() {
+            let advice = if last_failure(failure).is::<NoConsent>() {
                 ""
             } else if options.no_header && !options.overwrite && !options.only_missing {
                 "; it can be repeated, with `--overwrite` if a key occurs twice"
@@ -373,7 +381,7 @@ impl Importer<'_> {
     }
 
     /// Deletes the keys that have waited for the end of the input.
-    async fn delete(&self, deletions: Deletions, writer: &Writer) -> Result<(), Failure> {
+    async fn delete(&self, deletions: Deletions, writer: &Writer<'_>) -> Result<(), Failure> {
         let (left_out, mut keys) = (deletions.left_out(), deletions.into_keys()?.peekable());
         while keys.peek().is_some() {
             if self.stop.clone().now_or_never().is_some() {

@@ -16,7 +16,7 @@ use crate::copy::file::input::{Input, Limits};
 use crate::copy::meter::Meter;
 use crate::copy::tally::Tally;
 use crate::failure::{Failure, Interrupted, is_undetermined};
-use crate::steps::Throttle;
+use crate::steps::StepRunner;
 
 pub(super) const BATCH_BYTES: usize = 1 << 20;
 const CONCURRENT_BATCHES: usize = 8;
@@ -82,7 +82,7 @@ impl Pass<'_> {
         on_rows: impl Fn(&[Row]),
         handle: impl AsyncFn(Vec<Difference>) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let reads = Throttle::default();
+        let reads = StepRunner::default();
         let compare = async |batch: Batch| {
             let (rows, bytes, now) = (batch.rows.len(), batch.size(), unix_time());
             let gone = batch.rows.iter().filter(|row| row.is_expired(now)).count();

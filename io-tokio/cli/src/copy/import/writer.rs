@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::mem::take;
 use std::time::Duration;
 
+use futures_util::future::{LocalBoxFuture, Shared};
 use tikv::Error;
 use tikv::error::Escaped;
 use tokio::time::{Instant, sleep};
@@ -12,11 +13,10 @@ use crate::background::warn;
 use crate::copy::RETRY_DELAY;
 use crate::copy::client::Client;
 use crate::copy::comparison::{Comparison, Difference};
-use crate::copy::records::Record;
 use crate::copy::tally::NoConsent;
-use crate::failure::{Failure, cause, is_temporary, is_undetermined};
+use crate::failure::{AfterUndetermined, Failure, cause, is_temporary, is_undetermined};
 use crate::key::word;
-use crate::steps::{Done, Throttle};
+use crate::steps::{Done, StepRunner};
 
 /// The handling of a key that was missing, but exists when it is written.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -26,26 +26,39 @@ pub(super) enum Existing {
     Fail,
 }
 
-pub(super) struct Writer {
-    client: Client,
+/// The client for the writes after a timeout. It connects when it is first awaited.
+///
+/// The connections of the first client still have the abandoned requests in their buffers, and a
+/// further request would wait behind them.
+pub(crate) type SecondClient<'a> = Shared<LocalBoxFuture<'a, tikv::Result<Client>>>;
+
+pub(super) struct Writer<'a> {
+    first_client: Client,
+    second_client: SecondClient<'a>,
     existing: Existing,
     /// The time for which a write is repeated.
     timeout: Duration,
-    writes: Throttle,
-    reads: Throttle,
+    writes: StepRunner,
+    reads: StepRunner,
     written: Cell<u64>,
     deleted: Cell<u64>,
     unconfirmed: Cell<u64>,
 }
 
-impl Writer {
-    pub(super) fn new(client: Client, existing: Existing, timeout: Duration) -> Self {
+impl<'a> Writer<'a> {
+    pub(super) fn new(
+        first_client: Client,
+        second_client: SecondClient<'a>,
+        existing: Existing,
+        timeout: Duration,
+    ) -> Self {
         Writer {
-            client,
+            first_client,
+            second_client,
             existing,
             timeout,
-            writes: Throttle::default(),
-            reads: Throttle::default(),
+            writes: StepRunner::default(),
+            reads: StepRunner::default(),
             written: Cell::new(0),
             deleted: Cell::new(0),
             unconfirmed: Cell::new(0),
@@ -63,14 +76,39 @@ impl Writer {
         self.unconfirmed.get() == 0
     }
 
-    pub(super) async fn write(&self, mut differences: Vec<Difference>) -> Result<(), Failure> {
+    fn client(&self) -> &Client {
+        let second = self.second_client.peek().and_then(|it| it.as_ref().ok());
+        second.unwrap_or(&self.first_client)
+    }
+
+    pub(super) async fn write(&self, differences: Vec<Difference>) -> Result<(), Failure> {
+        let was_undetermined = Cell::new(false);
+        match self.write_in_steps(differences, &was_undetermined).await {
+            // The exit status must report a write whose result is unknown.
+            Err(failure) if was_undetermined.get() && !is_undetermined(&failure) => {
+                Err(AfterUndetermined(failure).into())
+            }
+            ended => ended,
+        }
+    }
+
+    async fn write_in_steps(
+        &self,
+        mut differences: Vec<Difference>,
+        was_undetermined: &Cell<bool>,
+    ) -> Result<(), Failure> {
         self.unconfirmed.update(|count| count + 1);
-        let is_raw = matches!(self.client, Client::Raw { .. });
+        let is_raw = matches!(self.client(), Client::Raw { .. });
         // Raw data has no batch that fails if a key exists.
         let mut may_exist = is_raw && self.existing != Existing::Replace;
         let mut first_conflict = None;
         let write = async |part: &[Difference], timeout: Option<Duration>| {
-            let result = self.repeat(part, timeout.unwrap_or(self.timeout)).await?;
+            let started = Instant::now();
+            if let Some(timeout) = timeout {
+                _ = tokio::time::timeout(timeout / 2, self.second_client.clone()).await;
+            }
+            let timeout = timeout.map_or(self.timeout, |it| it.saturating_sub(started.elapsed()));
+            let result = self.repeat(part, timeout, was_undetermined).await?;
             let bytes = part.iter().map(Difference::size).sum();
             Ok::<_, Failure>(Done { result, bytes })
         };
@@ -106,34 +144,26 @@ impl Writer {
         Ok(())
     }
 
-    /// Deletes a record, which does not count as a key of the import.
-    pub(super) async fn remove(&self, record: &Record) -> Result<(), Failure> {
-        self.repeat(&[Difference::Extra(record.key())], self.timeout)
-            .await
-            .map(drop)
-    }
-
     /// Writes until that succeeds or the time is over. Writing the same rows twice does no harm.
     async fn repeat(
         &self,
         differences: &[Difference],
         timeout: Duration,
+        was_undetermined: &Cell<bool>,
     ) -> Result<usize, Failure> {
-        let client = self.client.with_timeout(timeout);
-        let (started, mut undetermined) = (Instant::now(), None);
+        let client = self.client().with_timeout(timeout);
+        let started = Instant::now();
         loop {
-            let failure = match client
-                .write(differences, self.existing == Existing::Replace)
-                .await
-            {
-                Err(failure) if is_temporary(&failure) => failure,
-                ended => return ended,
+            let written = client.write(differences, self.existing == Existing::Replace);
+            let failure = match written.await {
+                Ok(puts) => return Ok(puts),
+                Err(failure) => failure,
             };
-            if started.elapsed() + RETRY_DELAY >= timeout {
-                return Err(undetermined.unwrap_or(failure));
+            was_undetermined.update(|it| it || is_undetermined(&failure));
+            if !is_temporary(&failure) || started.elapsed() + RETRY_DELAY >= timeout {
+                return Err(failure);
             }
             warn(format_args!("retrying after an error: {failure}"));
-            undetermined = undetermined.or(Some(failure).filter(is_undetermined));
             sleep(RETRY_DELAY).await;
         }
     }
@@ -145,7 +175,7 @@ impl Writer {
     ) -> Result<Vec<Difference>, Failure> {
         let (mut kept, missing): (Vec<_>, Vec<_>) =
             differences.into_iter().partition(Difference::destroys);
-        let found = self.client.get(
+        let found = self.client().with_timeout(self.timeout).get(
             missing.iter().map(|it| it.key().clone()).collect(),
             &self.reads,
         );

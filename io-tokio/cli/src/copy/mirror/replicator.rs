@@ -23,10 +23,10 @@ use crate::copy::records::{self, Ended, IncompleteSource, MirrorState, Record};
 use crate::copy::tally::Tally;
 use crate::copy::text::Digits;
 use crate::copy::{RETRY_DELAY, SILENCE_MAX, WRITE_BACKOFF_WEIGHT};
-use crate::failure::{AT_SOURCE, Failure, is_temporary, of_target, slow_link_hint};
+use crate::failure::{AT_SOURCE, Failure, is_temporary, message, of_target};
 use crate::lease::Lease;
 use crate::output::counted;
-use crate::steps::{StepLimit, Throttle, step_len};
+use crate::steps::{StepLimit, StepRunner, step_len};
 
 /// Transactions run one after the other, so they are larger than those of an import.
 const COPY_BYTES: usize = 4 << 20;
@@ -319,7 +319,7 @@ impl<'a> Replicator<'a> {
         self.link.meter.pace(bytes).await;
         let target = Client::Transactional(self.link.target.clone());
         let found = target
-            .current_rows(&batch, &Throttle::default())
+            .current_rows(&batch, &StepRunner::default())
             .await
             .map_err(of_target)?;
         let end = batch
@@ -518,10 +518,10 @@ impl<'a> Replicator<'a> {
         loop {
             match Box::pin(step()).await {
                 Err(failure) if is_temporary(&failure) && self.has_time_left() => {
-                    let hint = slow_link_hint(&failure);
+                    let message = message(&failure);
                     self.link
                         .meter
-                        .warn(format!("retrying after an error: {failure}{hint}"));
+                        .warn(format!("retrying after an error: {message}"));
                     sleep(RETRY_DELAY).await;
                 }
                 ended => return ended,

@@ -177,17 +177,25 @@ async fn import(
     input: impl Into<Vec<u8>>,
     flags: &str,
 ) -> Result<(), Failure> {
+    import_from(client, piped(input)?, flags).await
+}
+
+fn piped(input: impl Into<Vec<u8>>) -> Result<(Reader, Source), Failure> {
     let spill = Saving::Spill(std::env::temp_dir(), 0);
-    import_from(
-        client,
-        Source::of_pipe(Box::new(Cursor::new(input.into())), spill)?,
-        flags,
-    )
-    .await
+    Ok(Source::of_pipe(Box::new(Cursor::new(input.into())), spill)?)
 }
 
 async fn import_from(
     client: &TransactionClient,
+    input: (Reader, Source),
+    flags: &str,
+) -> Result<(), Failure> {
+    import_with(client, client, input, flags).await
+}
+
+async fn import_with(
+    client: &TransactionClient,
+    second_client: &TransactionClient,
     (reader, source): (Reader, Source),
     flags: &str,
 ) -> Result<(), Failure> {
@@ -198,9 +206,11 @@ async fn import_from(
     let Command::Import(options) = &args.command else {
         unreachable!();
     };
+    let second_client = Client::Transactional(second_client.clone());
     let importer = Importer {
         limits: super::import::limits(&client, Kind::Transactional, &args),
         client,
+        second_client: async { Ok(second_client) }.boxed_local().shared(),
         timeout: args.timeout,
         options,
         stop: pending().boxed_local().shared(),

@@ -3,19 +3,23 @@
 //! If one row can be transferred in half of the timeout, a command ends within eight times the time of its
 //! bytes on the link, plus twelve timeouts. Otherwise its error names the option to change.
 
+use std::sync::{Arc, OnceLock};
+
 use tikv::Connector;
 use tikv_mock::network::{self, Network};
 use tikv_mock::server::GrpcCluster;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
-use crate::failure::slow_link_hint;
-use crate::steps::Throttle;
+use crate::failure::{is_undetermined, message};
+use crate::scans::next_rows;
+use crate::steps::StepRunner;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug)]
 enum Work {
+    Scan,
     Export,
     Import,
     /// An import into a cluster that has the rows, which it reads by range.
@@ -37,6 +41,8 @@ struct Condition {
     key_bytes: usize,
     value_bytes: usize,
     bytes_per_second: u64,
+    /// Whether the link takes megabytes at once, which a timeout does not remove from it.
+    has_large_buffers: bool,
     /// Whether a proxy resets all streams every three seconds.
     has_resets: bool,
 }
@@ -46,6 +52,7 @@ const LARGE_VALUES: Condition = Condition {
     key_bytes: 8,
     value_bytes: 8_000,
     bytes_per_second: 10_000,
+    has_large_buffers: false,
     has_resets: false,
 };
 const LONG_KEYS: Condition = Condition {
@@ -63,6 +70,22 @@ const HUGE_VALUES: Condition = Condition {
     rows: 9,
     value_bytes: 1 << 20,
     bytes_per_second: 600_000,
+    ..LARGE_VALUES
+};
+const BUFFERED_PAGES: Condition = Condition {
+    rows: 20,
+    bytes_per_second: 500_000,
+    has_large_buffers: true,
+    ..HUGE_VALUES
+};
+const BUFFERED_WRITES: Condition = Condition {
+    rows: 400,
+    value_bytes: 12_000,
+    bytes_per_second: 50_000,
+    ..BUFFERED_PAGES
+};
+const FAST: Condition = Condition {
+    bytes_per_second: 1 << 30,
     ..LARGE_VALUES
 };
 
@@ -84,6 +107,7 @@ impl Condition {
 struct SlowSite {
     network: Network,
     served: GrpcCluster,
+    work: Work,
     condition: Condition,
     timeout: Duration,
 }
@@ -101,13 +125,18 @@ impl SlowSite {
             .network(&network);
         let served = builder.start().await.unwrap();
         let link = network::Link::default().bytes_per_second(condition.bytes_per_second);
-        let link = link.buffer_bytes(condition.bytes_per_second as usize / 4);
+        let link = link.buffer_bytes(if condition.has_large_buffers {
+            2 << 20
+        } else {
+            condition.bytes_per_second as usize / 4
+        });
         for (_, address) in served.stores() {
             network.set_link(address, link);
         }
         SlowSite {
             network,
             served,
+            work,
             condition,
             timeout,
         }
@@ -121,13 +150,21 @@ impl SlowSite {
         let network = self.network.clone();
         let connector =
             Connector::new(move |to| network.connect(to.address(), Some(to.user_timeout())));
-        let args = parse(&format!("export {}", self.flags()));
+        let command = match self.work {
+            Work::Scan => "scan",
+            _ => "export",
+        };
+        let args = parse(&format!("{command} {}", self.flags()));
         args.config().with_connector(connector)
     }
 
     async fn client(&self) -> tikv::Result<TransactionClient> {
         let client = self.config().connect(self.served.pd_endpoints()).await?;
         Ok(client.with_timeout(self.timeout))
+    }
+
+    fn store(&self) -> String {
+        self.served.stores().next().unwrap().1.to_string()
     }
 
     async fn reset_streams(&self) {
@@ -163,6 +200,16 @@ impl SlowSite {
             backup(&near).await
         };
         match work {
+            Work::Scan => {
+                direct.batch_put(wanted()).await?;
+                let snapshot = far.snapshot().await?;
+                let open = |range| snapshot.scan(range);
+                let (mut scan, steps) = (open(range()), StepRunner::default());
+                while let Some(page) = next_rows(&mut scan, &open, &steps).await? {
+                    let pairs = page.iter().map(|it| (it.key(), it.value().clone()));
+                    near.batch_put(pairs).await?;
+                }
+            }
             Work::Export => {
                 direct.batch_put(wanted()).await?;
                 let folder = tempfile::tempdir()?;
@@ -170,7 +217,10 @@ impl SlowSite {
                 export_within(&far, &file, "", self.timeout).await?;
                 import(&near, std::fs::read(file)?, "").await?;
             }
-            Work::Import => import(&far, lines().await?, &self.flags()).await?,
+            Work::Import => {
+                let second = self.client().await?;
+                import_with(&far, &second, piped(lines().await?)?, &self.flags()).await?;
+            }
             Work::ImportAgain => {
                 direct.batch_put(wanted()).await?;
                 let flags = self.flags() + " --overwrite";
@@ -190,7 +240,7 @@ impl SlowSite {
                     client: client.await?.with_timeout(self.timeout),
                     has_ttl: true,
                 };
-                let found = client.scan(range(), &Throttle::default()).await?;
+                let found = client.scan(range(), &StepRunner::default()).await?;
                 let found: Vec<Row> = futures_util::TryStreamExt::try_collect(found).await?;
                 assert_eq!(found.len(), self.condition.rows);
                 return Ok(());
@@ -255,8 +305,12 @@ async fn a_command_finishes_in_time_if_one_row_fits_into_the_timeout() {
 
     let mut failures = Vec::new();
     for (work, conditions) in [
-        (Export, &[LONG_KEYS, RESETS][..]),
-        (Import, &[LARGE_VALUES, LONG_KEYS, HUGE_VALUES]),
+        (Scan, &[BUFFERED_PAGES][..]),
+        (Export, &[LONG_KEYS, RESETS, BUFFERED_PAGES]),
+        (
+            Import,
+            &[LARGE_VALUES, LONG_KEYS, HUGE_VALUES, BUFFERED_WRITES],
+        ),
         (ImportAgain, &[RESETS, HUGE_VALUES]),
         (ImportWithoutHeader, &[LONG_KEYS, RESETS]),
         (ReadTtls, &[LARGE_VALUES, LONG_KEYS]),
@@ -294,8 +348,10 @@ async fn a_command_that_cannot_continue_names_the_timeout_and_a_longer_one_helps
     ] {
         let site = SlowSite::start(work, condition, TIMEOUT).await;
         let failure = site.run(work).await.unwrap_err();
-        let hint = slow_link_hint(&failure);
-        assert!(hint.contains("`--timeout`"), "{work:?}: {failure}");
+        let message = message(&failure);
+        assert!(message.contains("raise `--timeout`"), "{work:?}: {message}");
+        assert_eq!(message.matches("raise").count(), 1, "{work:?}: {message}");
+        assert!(!message.contains("call again"), "{work:?}: {message}");
         let site = SlowSite::start(work, condition, secs(300)).await;
         site.run(work).await.unwrap();
     }
@@ -309,12 +365,11 @@ async fn an_outage_ends_a_command_within_two_timeouts() {
         (Work::ImportWithoutHeader, "BatchGet"),
     ] {
         let condition = Condition {
-            bytes_per_second: 1 << 30,
             value_bytes: 40_000,
-            ..LARGE_VALUES
+            ..FAST
         };
         let site = SlowSite::start(work, condition, TIMEOUT).await;
-        let first = std::sync::Arc::new(std::sync::OnceLock::new());
+        let first = Arc::new(OnceLock::new());
         let noted = first.clone();
         site.served.cluster().on_request(move |it| {
             (it.command == command).then(|| {
@@ -325,5 +380,94 @@ async fn an_outage_ends_a_command_within_two_timeouts() {
         site.run(work).await.unwrap_err();
         let waited = first.get().unwrap().elapsed();
         assert!(waited < 2 * TIMEOUT, "{work:?}: {waited:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_export_continues_if_single_rows_wait_behind_abandoned_pages() {
+    let site = SlowSite::start(Work::Export, FAST, TIMEOUT).await;
+    let first = OnceLock::new();
+    site.served.cluster().on_request(move |it| {
+        let has_values = matches!(it.message, tikv::request::Command::Scan(scan)
+            if !scan.key_only && scan.start_key.starts_with(b"k/"));
+        let is_late = has_values && first.get_or_init(Instant::now).elapsed() < 6 * TIMEOUT;
+        is_late.then_some(tikv_mock::Failure::Delay(2 * TIMEOUT))
+    });
+    site.run(Work::Export).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_that_gets_no_request_causes_no_advice_about_the_timeout() {
+    let site = SlowSite::start(Work::Scan, FAST, TIMEOUT).await;
+    let silent = network::Link::default().set_up(secs(3600));
+    site.network.set_link(site.store(), silent);
+    let message = message(&site.run(Work::Scan).await.unwrap_err());
+    assert!(!message.contains("raise"), "{message}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cut_connection_causes_no_advice_about_the_timeout() {
+    let site = SlowSite::start(Work::Scan, FAST, TIMEOUT).await;
+    let cluster = site.served.cluster();
+    cluster.on_request(|it| (it.command == "Scan").then_some(tikv_mock::Failure::LoseReply));
+    let message = message(&site.run(Work::Scan).await.unwrap_err());
+    assert!(!message.contains("raise"), "{message}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_stays_undetermined_if_only_its_first_row_is_written_again() {
+    let condition = Condition {
+        value_bytes: 1,
+        ..FAST
+    };
+    let site = SlowSite::start(Work::Import, condition, TIMEOUT).await;
+    site.served.cluster().on_request(|it| {
+        let tikv::request::Command::Prewrite(prewrite) = it.message else {
+            return None;
+        };
+        let keys = &prewrite.mutations;
+        match (keys[0].key.starts_with(b"k/0000"), keys.len()) {
+            (true, 1) => None,
+            (true, _) => Some(tikv_mock::Failure::Delay(secs(3600))),
+            (false, _) => Some(tikv_mock::Failure::DiskFull),
+        }
+    });
+    let failure = site.run(Work::Import).await.unwrap_err();
+    let direct = site.served.cluster().client().await.unwrap();
+    assert_eq!(rows(&direct).await.unwrap().len(), 1, "{failure}");
+    assert!(is_undetermined(&failure), "{failure}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mirror_catches_up_at_once_after_each_outage() -> Result<(), Failure> {
+    let slow = SlowSite::start(Work::Follow, FAST, secs(30)).await;
+    let link = network::Link::default().latency(Duration::from_millis(20));
+    slow.network.set_link(slow.store(), link);
+    let (_near_cluster, near) = site(7).await;
+    let (far, direct) = (slow.client().await?, slow.served.cluster().client().await?);
+    let write = async {
+        for index in 0.. {
+            near.put(format!("k/{index:05}"), "v").await?;
+            sleep(Duration::from_millis(50)).await;
+        }
+        Ok(())
+    };
+    let cut = async {
+        for outage in 0..3 {
+            sleep(secs(10)).await;
+            slow.network.refuse_connects(slow.store());
+            slow.network.reset(slow.store());
+            sleep(secs(35)).await;
+            slow.network.heal(slow.store());
+            sleep(secs(15)).await;
+            let behind = rows(&near).await?.len() - rows(&direct).await?.len();
+            assert!(behind < 100, "{behind} rows after outage {outage}");
+        }
+        Ok(())
+    };
+    tokio::select! {
+        ended = mirror(&near, &far, "") => ended,
+        ended = write => ended,
+        ended = cut => ended,
     }
 }
