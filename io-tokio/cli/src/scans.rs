@@ -1,5 +1,6 @@
 //! Starts scans, and reads those that may pass any number of empty regions, or a slow link.
 
+use futures_util::future::select_ok;
 use tikv::{Error, KeyRange, KvPair, Scan};
 
 use crate::args::Args;
@@ -29,8 +30,13 @@ pub(crate) async fn next_rows(
     steps: &StepRunner,
 ) -> tikv::Result<Option<Vec<KvPair>>> {
     let responds = async |scan: &Scan| {
-        let mut first = open(scan.remaining()).keys_only().limit(1);
-        first.try_next().await.is_ok()
+        // A request for one row and one for several use different connections. Either may wait
+        // behind an abandoned page.
+        let reads = [1, 2].map(|rows| {
+            let mut keys = open(scan.remaining()).keys_only().limit(rows);
+            Box::pin(async move { keys.try_next().await })
+        });
+        select_ok(reads).await.is_ok()
     };
     let size = |page: &Option<Vec<KvPair>>| page.as_deref().map_or(0, page_bytes);
     Box::pin(steps.next_page(scan, past_empty_regions, responds, size)).await

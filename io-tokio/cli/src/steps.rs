@@ -26,7 +26,7 @@ const CAPPED_STEPS: u32 = 16;
 const LOCKS_TIME: Duration = Duration::from_secs(30);
 /// The timeouts in a row that end a scan although its store responds. A page has one row after at
 /// most six. The others leave time for the abandoned pages, which the link may still be carrying.
-const PAGE_TIMEOUTS_MAX: u32 = 10;
+const PAGE_TIMEOUTS_MAX: u32 = 16;
 
 /// The size of the steps after a timeout. No I/O, no clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
