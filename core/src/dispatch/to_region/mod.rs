@@ -274,6 +274,7 @@ impl<'a> Attempts<'a> {
 
     /// Whether the request counts against `requests.max_queued_bytes` as a read.
     fn needs_read_permit(&self, command: &Command) -> bool {
+        // A read that only the leader may serve has the options of a write.
         let is_read = self.options.kind.is_read() || matches!(command, Command::BufferBatchGet(_));
         // A resend has the permit of its first attempt.
         let is_resend = self.kept_open > 0;

@@ -13,7 +13,7 @@ use bytes::Bytes;
 /// | `overdue` | a [`WhenOverdue`](super::WhenOverdue) |
 /// | `streamed` | whether it has a stream of responses |
 /// | `keys` | a [`Keys`](super::Keys) |
-/// | `rows` | the field that the client may lower to get a smaller response |
+/// | `rows` | the field that the client may lower to get a smaller response, and whether a transport may refuse a large one |
 /// | `start_ts` | the version that it reads, or the start timestamp of the transaction that it is about |
 /// | `max_ts` | a [`MaxTs`](super::MaxTs) |
 /// | `commits` | the commit timestamp, if it may commit a transaction; zero if the store chooses it |
@@ -21,25 +21,26 @@ use bytes::Bytes;
 /// | `hazards` | each [`Hazard`](super::Hazard), in the same form |
 /// | `written` | the bytes for which resource control charges a write; zero if they are negligible |
 /// | `error` | the field of the response that has a refusal, after its `ErrorField` |
-/// | `snapshot` | whether that field can report that the store has timed out before it executed anything |
+/// | `snapshot_timeout` | whether that field can report that the store has timed out before it executed anything |
 /// | `details` | the field of the response that has the details of the execution |
 ///
 /// The row of a request to PD has a [`ServedBy`](super::ServedBy), and says whether PD serves it
-/// to a client of `any_cluster`, whether it is slow when `etcd` is, and whether it is `streamed`.
+/// to a client of `any_cluster`, whether it `reads_etcd` and is slow when that is, and whether it
+/// is `streamed`.
 macro_rules! properties {
     (
         store { $(
             $variant:ident($it:pat) {
                 kind: $kind:expr, locks: $locks:ident, overdue: $overdue:ident, streamed: $streamed:literal,
-                keys: $keys:expr, rows: [$( $rows:ident )?],
+                keys: $keys:expr, rows: [$( $rows:ident, size_limit: $size_limit:literal )?],
                 start_ts: $start_ts:expr, max_ts: $max_ts:expr, commits: $commits:expr,
                 needs: [$( $feature:ident $(if $is_needed:expr)? ),*],
                 hazards: [$( $hazard:ident $(if $is_hazard:expr)? ),*], written: $written:expr,
-                error: [$( $error_kind:ident $error:ident )?], snapshot: $snapshot:literal, details: [$( $details:ident )?],
+                error: [$( $error_kind:ident $error:ident )?], snapshot_timeout: $snapshot:literal, details: [$( $details:ident )?],
             }
         )* }
         pd { $(
-            $pd_variant:ident { by: $by:ident, any_cluster: $any_cluster:literal, etcd: $etcd:literal, streamed: $pd_streamed:literal }
+            $pd_variant:ident { by: $by:ident, any_cluster: $any_cluster:literal, reads_etcd: $etcd:literal, streamed: $pd_streamed:literal }
         )* }
     ) => {
         // Most columns of most rows do not read the request.
@@ -86,9 +87,15 @@ macro_rules! properties {
                 }
             }
 
-            pub(super) fn has_several_rows(&self) -> bool {
+            /// Whether this is a scan or a batch get of more than one row.
+            ///
+            /// A transport that limits the size of responses does so only for these, since the
+            /// caller could not make another response smaller. It replies with
+            /// [`TransportError::Refused`](crate::driver::TransportError::Refused), which is not
+            /// retried.
+            pub fn reads_several_rows(&self) -> bool {
                 match self {
-                    $( Command::$variant(request) => false $( || request.$rows.rows() > 1 )?, )*
+                    $( Command::$variant(request) => false $( || ($size_limit && request.$rows.rows() > 1) )?, )*
                     $( Command::$pd_variant(_) )|* => false,
                 }
             }
@@ -212,7 +219,7 @@ macro_rules! properties {
             }
         }
 
-        // Without an error field, `snapshot: true` would make each response a timeout.
+        // Without an error field, `snapshot_timeout: true` would make each response a timeout.
         $( const _: () = {
             let error_fields: &[&str] = &[$( stringify!($error) )?];
             assert!(!$snapshot || !error_fields.is_empty());

@@ -189,17 +189,6 @@ impl Command {
         }
     }
 
-    /// Whether this is a scan or a batch get of more than one row.
-    ///
-    /// A transport that limits the size of responses does so only for these, since the caller could
-    /// not make another response smaller. It replies with
-    /// [`TransportError::Refused`](crate::driver::TransportError::Refused), which is not retried.
-    pub fn reads_several_rows(&self) -> bool {
-        // These read locks, and the writes of the caller's own transaction.
-        let is_exempt = matches!(self, Command::ScanLock(_) | Command::BufferBatchGet(_));
-        self.has_several_rows() && !is_exempt
-    }
-
     /// The version that a request reads; zero if it names none.
     #[inline]
     pub(crate) fn read_version(&self) -> u64 {

@@ -22,6 +22,16 @@ const FEATURES: [Feature; 5] = [
     Feature::CompareAndDelete,
     Feature::CoprocessorLimits,
 ];
+const HAZARDS: [Hazard; 8] = [
+    Hazard::EmptyBound,
+    Hazard::NoWrite,
+    Hazard::NoLock,
+    Hazard::NoTransaction,
+    Hazard::NoPlan,
+    Hazard::NeedsTtl,
+    Hazard::NeedsApiVersion,
+    Hazard::NeedsTiflash,
+];
 
 /// A message with a value in every field. With `has_flags`, each flag is set, and each mutation is
 /// a shared lock.
@@ -101,6 +111,9 @@ fn describe(path: &str, pool: &DescriptorPool, has_flags: bool) -> (&'static str
     }
     for feature in FEATURES {
         state(&format!("{feature:?}"), command.uses(feature).to_string());
+    }
+    for hazard in HAZARDS {
+        state(&format!("{hazard:?}"), command.has(hazard).to_string());
     }
     state("written", command.written_bytes().to_string());
     state("several_rows", command.reads_several_rows().to_string());
