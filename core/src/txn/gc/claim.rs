@@ -5,17 +5,16 @@
 //! the time into PD's metadata, and the others run none until that is an interval old.
 //!
 //! The claim only saves work. Concurrent rounds are safe, so a worker that can't reach the claim
-//! runs its round anyway. A worker whose round has failed retries without the claim, since the fault
-//! may be its own, and another worker may succeed.
+//! runs its round anyway. A worker whose round has failed retries without a new claim, since the fault
+//! may be its own, and another worker may succeed. For the same reason, a slow round does not renew
+//! its claim.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, Either, select};
 
 use super::Collector;
-use crate::base::{Error, Result, Timestamp, boxed};
+use crate::base::{Result, Timestamp};
 use crate::call::counted;
 
 /// The interval between rounds.
@@ -55,43 +54,9 @@ impl Claim {
         !is_lost
     }
 
-    /// Runs a round that [`take`](Self::take) has permitted.
-    pub(super) async fn keep_during<T>(
-        &mut self,
-        gc: &Collector,
-        round: BoxFuture<'_, Result<T>>,
-    ) -> Result<T> {
-        let is_held = !self.has_failed;
-        let result = if is_held {
-            match select(round, boxed(self.renew(gc))).await {
-                Either::Left((result, _)) => result,
-                Either::Right((never, _)) => match never {},
-            }
-        } else {
-            round.await
-        };
-        self.has_failed = result.is_err();
-        if is_held && self.has_failed {
-            // If this fails too, the claim expires.
-            let _ = write(gc, Timestamp::ZERO).await;
-        }
-        result
-    }
-
-    /// Renews the claim until the future is dropped, since a round can outlast an interval.
-    async fn renew(&mut self, gc: &Collector) -> Infallible {
-        loop {
-            gc.handle.sleep(INTERVAL / 2).await;
-            match gc.current_timestamp().await {
-                Ok(now) => {
-                    self.own = now;
-                    let _ = write(gc, now).await;
-                }
-                // The timers of a closed client end at once, and so does the round.
-                Err(Error::Closed) => return std::future::pending().await,
-                Err(_) => {}
-            }
-        }
+    /// Notes the end of a round that [`take`](Self::take) has permitted.
+    pub(super) fn on_round_ended(&mut self, has_failed: bool) {
+        self.has_failed = has_failed;
     }
 
     /// Whether no other worker holds a claim with this value. It is `now` if the response to a

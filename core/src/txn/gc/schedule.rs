@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::Collector;
 use super::claim::{Claim, is_due};
-use crate::base::{Error, KeyRange, Result, Timestamp, boxed};
+use crate::base::{Error, KeyRange, Result, Timestamp};
 use crate::pd::{Advanced, GcState};
 use crate::telemetry::event::Event;
 use crate::txn::timestamps::before;
@@ -41,7 +41,8 @@ pub(crate) async fn run_if_due(
         age: age(state.gc_safe_point, now),
     });
 
-    if is_due(state.txn_safe_point, target) {
+    let is_behind = is_due(state.txn_safe_point, target);
+    if is_behind {
         let ranges = gc.ranges().await?;
         let advanced = match gc.advance(target).await {
             // Another process has just moved the safe point beyond the target.
@@ -64,9 +65,11 @@ pub(crate) async fn run_if_due(
     let Some(safe_point) = unfinished_round(state) else {
         return Ok(());
     };
-    // A round that was already unfinished the last time counts as abandoned.
+    // A round that was already unfinished the last time counts as abandoned. Behind a barrier, no
+    // later round may follow, and this worker may be restarted before it looks again.
     let previous = unfinished.replace(safe_point);
-    if previous == Some(safe_point) && claim.take(gc, now).await {
+    let is_abandoned = is_behind || previous == Some(safe_point);
+    if is_abandoned && claim.take(gc, now).await {
         let advanced = Advanced {
             new: state.txn_safe_point,
             ..Advanced::default()
@@ -77,15 +80,18 @@ pub(crate) async fn run_if_due(
     Ok(())
 }
 
-/// Runs a round, and keeps the claim meanwhile.
+/// Runs a round that the claim has permitted.
 async fn collect(
     gc: &Collector,
     claim: &mut Claim,
     ranges: &[KeyRange],
     advanced: Advanced,
 ) -> Result<()> {
-    let round = gc.collect(ranges, advanced, CONCURRENCY, Box::new(|_| ()));
-    claim.keep_during(gc, boxed(round)).await.map(drop)
+    let round = gc
+        .collect(ranges, advanced, CONCURRENCY, Box::new(|_| ()))
+        .await;
+    claim.on_round_ended(round.is_err());
+    round.map(drop)
 }
 
 /// The age of a safe point; `None` if it was never set.

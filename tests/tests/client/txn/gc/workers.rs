@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use tikv_core::wire::Command;
 use tikv_core::{GcWorker, Result, Timestamp};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
-use crate::{Requests, SECOND, calm, clear_rules, fail};
+use crate::{Requests, SECOND, calm, fail};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -78,21 +79,42 @@ fn one_worker_finishes_an_abandoned_round_behind_a_barrier() {
 }
 
 #[test]
-fn no_worker_begins_a_round_while_a_long_one_runs() {
+fn a_slow_round_is_joined_by_one_more_in_each_interval() {
     let bounds = Vec::from_iter(('b'..='z').map(|it| &*it.to_string().leak()));
     calm(&bounds).run(async |sim| {
-        // The round takes 26 times as long.
+        // A round takes 26 times as long.
         fail(&sim, "ScanLock", Failure::Delay(55 * SECOND));
         let requests = Requests::record(&sim);
         let _workers = start_workers(&sim).await?;
         sim.sleep(15 * MINUTE).await;
-        assert_eq!(requests.count("ScanLock"), 26);
+        let is_first =
+            |it: &Command| matches!(it, Command::ScanLock(it) if it.start_key.is_empty());
+        assert_eq!(
+            requests
+                .take_at_stores()
+                .into_iter()
+                .filter(is_first)
+                .count(),
+            3
+        );
+        Ok(())
+    });
+}
 
-        clear_rules(&sim);
-        sim.sleep(30 * MINUTE).await;
-        let now = sim.client().await?.current_timestamp().await?;
-        let age = Duration::from_millis(now.physical_ms() - collected(&sim).physical_ms());
-        assert!(age < 13 * MINUTE, "{age:?}");
+#[test]
+fn a_worker_that_is_restarted_often_collects_up_to_a_barrier() {
+    calm(&[]).run(async |sim| {
+        let client = sim.client().await?;
+        let start = client.current_timestamp().await?.physical_ms();
+        sim.cluster().advance_time(10 * HOUR);
+        let at = |step: u64| Timestamp::new(start + step * 60_000, 0);
+        let mut _barrier = None;
+        for step in [1, 2, 2, 2] {
+            _barrier = Some(client.gc().barrier("reader", at(step), HOUR).await?);
+            let _worker = client.gc().worker(MINUTE);
+            sim.sleep(5 * MINUTE).await;
+        }
+        assert_eq!(collected(&sim), at(2).previous());
         Ok(())
     });
 }
