@@ -8,7 +8,7 @@
 //! both cases, and raises the limit again later. The time of a response would not show whether more
 //! rows fit, since a store under load is slow even for one row.
 
-use crate::base::{Key, KeyRange, Mutex};
+use crate::base::{KeyRange, Mutex};
 
 /// After this many responses since a timeout, each response doubles the limit. If the size of the
 /// responses causes the timeouts, about one request in this many times out.
@@ -56,31 +56,46 @@ impl RowLimit {
     }
 }
 
-/// The limit after the last timeout of a scan, for a later scan of the same keys. It applies until a
-/// scan has passed the key of that timeout, since the pages before that key may all be empty.
+/// The limit after the last timeouts of a scan, for the next scan of the same keys. It applies only
+/// where those timeouts were: the pages before them may be empty, and would let it grow again.
 #[derive(Debug, Default)]
-pub(crate) struct KeptRowLimit(Mutex<Option<(Key, RowLimit)>>);
+pub(crate) struct KeptRowLimit(Mutex<Option<(KeyRange, RowLimit)>>);
 
 impl KeptRowLimit {
     /// Keeps the limit of a scan that has timed out before it read the keys of `rest`.
-    pub(crate) fn keep(&self, rest: &KeyRange, limit: RowLimit) {
+    pub(crate) fn keep(&self, rest: &KeyRange, mut limit: RowLimit) {
         let mut kept = self.0.lock();
         // The responses that a scan has given up may make the next one time out at an earlier key.
-        let later_key = kept.take().map(|(at, _)| at).filter(|at| rest.contains(at));
-        *kept = Some((later_key.unwrap_or_else(|| rest.start().clone()), limit));
+        let mut end = Some(rest.start().next());
+        if let Some((keys, earlier_limit)) = kept.take()
+            && !keys.intersect(rest).is_empty()
+        {
+            end = keys.end().cloned();
+            limit.adopt(earlier_limit);
+        }
+        *kept = Some((KeyRange::new(rest.start(), end), limit));
     }
 
-    /// The limit for a scan that has not read the keys of `rest` yet.
-    pub(crate) fn of_scan(&self, rest: &KeyRange) -> RowLimit {
+    /// The limit of a request for these keys.
+    pub(crate) fn of_keys(&self, requested: &KeyRange) -> RowLimit {
         match &*self.0.lock() {
-            Some((at, limit)) if rest.contains(at) => *limit,
+            Some((keys, limit)) if !keys.intersect(requested).is_empty() => *limit,
             _ => RowLimit::NONE,
         }
     }
 
-    /// Notes that a scan has read these keys.
-    pub(crate) fn on_read(&self, keys: &KeyRange) {
-        self.0.lock().take_if(|(at, _)| keys.contains(at));
+    /// Notes that a page has covered these keys, so that the limit no longer applies up to them.
+    pub(crate) fn on_page(&self, covered: &KeyRange, is_full: bool) {
+        let mut kept = self.0.lock();
+        let is_reached = |(keys, _): &mut (KeyRange, _)| !keys.intersect(covered).is_empty();
+        if let Some((keys, mut limit)) = kept.take_if(is_reached)
+            && let Some(end) = covered.end()
+        {
+            if is_full {
+                limit.on_response();
+            }
+            *kept = Some((KeyRange::new(end, keys.end().cloned()), limit));
+        }
     }
 }
 
@@ -89,17 +104,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kept_limit_applies_until_its_key_has_been_read() {
+    fn a_kept_limit_applies_to_the_keys_of_its_timeouts_until_they_are_read() {
         let mut lowered = RowLimit::NONE;
         lowered.on_timeout(100);
         let kept = KeptRowLimit::default();
-        kept.keep(&("m"..).into(), RowLimit::NONE);
-        kept.keep(&("a"..).into(), lowered);
-        assert_eq!(kept.of_scan(&("n"..).into()), RowLimit::NONE);
-        kept.on_read(&("a".."m").into());
-        assert_eq!(kept.of_scan(&("a"..).into()), lowered);
-        kept.on_read(&("m".."n").into());
-        assert_eq!(kept.of_scan(&("a"..).into()), RowLimit::NONE);
+        let limited = || {
+            let is_limited =
+                |key: &char| kept.of_keys(&KeyRange::prefix(key.to_string())) == lowered;
+            String::from_iter(('a'..='f').filter(is_limited))
+        };
+        kept.keep(&("e"..).into(), lowered);
+        assert_eq!(limited(), "e");
+        kept.keep(&("b"..).into(), RowLimit::NONE);
+        assert_eq!(limited(), "bcde");
+        kept.on_page(&("a".."d").into(), false);
+        assert_eq!(limited(), "de");
+        kept.keep(&("a".."c").into(), lowered);
+        assert_eq!(limited(), "a");
+        kept.on_page(&(..).into(), false);
+        assert_eq!(limited(), "");
     }
 
     #[test]

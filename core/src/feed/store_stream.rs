@@ -77,7 +77,8 @@ impl StoreStream {
     }
 
     pub(super) fn enqueue(&mut self, start: Key, resolved: Timestamp, wasted_scans: u32) {
-        self.queued.insert(turn(resolved, start), wasted_scans);
+        self.queued
+            .insert(queue_position(resolved, start), wasted_scans);
     }
 
     /// Moves the queued pieces to a new stream to the same store, if there are any.
@@ -137,7 +138,7 @@ impl StoreStream {
 
     /// Removes a piece, with its registration if it has one.
     pub(super) fn remove(&mut self, start: &Key, resolved: Timestamp, id: Option<RegistrationId>) {
-        self.queued.remove(&turn(resolved, start.clone()));
+        self.queued.remove(&queue_position(resolved, start.clone()));
         if let Some(id) = id {
             self.registered.remove(&id);
             self.scanning.remove(&id);
@@ -167,7 +168,7 @@ impl StoreStream {
 }
 
 /// The position of a piece in the queue.
-fn turn(resolved: Timestamp, start: Key) -> (Timestamp, Key) {
+fn queue_position(resolved: Timestamp, start: Key) -> (Timestamp, Key) {
     plant!(FeedRegistersByKey => (Timestamp::ZERO, start));
     (resolved, start)
 }

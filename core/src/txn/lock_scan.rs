@@ -100,20 +100,18 @@ impl LockScanner {
 
             self.cursor.list_ahead(cluster, call).await;
             let kept_limit = &self.resolver.page_limit;
-            self.cursor
-                .row_limit
-                .adopt(kept_limit.of_scan(&self.cursor.rest));
-            call.row_limit = self.cursor.row_limit;
-            // After a timeout, the responses of further regions would delay the one that is needed.
-            let regions_max = if call.row_limit.rows() < PAGE_SIZE {
-                1
-            } else {
-                self.regions_max
-            };
-            let regions = self.regions_passed.clamp(1, regions_max);
-            let mut reads = read_ahead(cluster, call, &self.cursor, regions, max_version);
+            let regions = self.regions_passed.clamp(1, self.regions_max);
+            let mut reads = read_ahead(
+                cluster,
+                call,
+                &mut self.cursor,
+                kept_limit,
+                regions,
+                max_version,
+            );
 
-            while let Some(page) = next_read(&self.cursor, kept_limit, call, &mut reads).await? {
+            while let Some(page) = next_read(&mut self.cursor, kept_limit, call, &mut reads).await?
+            {
                 // The previous region has changed, so this page does not continue the scan.
                 if page.part.start() != self.cursor.rest.start() {
                     break;
@@ -122,7 +120,7 @@ impl LockScanner {
                 let before = self.cursor.clone();
                 self.cursor.advance(&page.part, page.resume_after, is_full);
                 self.cursor.row_limit = page.row_limit;
-                kept_limit.on_read(&self.cursor.covered_since(&before));
+                kept_limit.on_page(&self.cursor.covered_since(&before), is_full);
 
                 let has_locks = !page.locks.is_empty();
                 let is_wanted = |lock: &TxnLock| lock.use_async_commit || !self.only_async_commits;
@@ -220,10 +218,13 @@ async fn granted_bound(
 
 /// Returns the reads of up to `regions` regions from `cursor` on, in key order. The first region
 /// that is not cached is the last one, since its end is not known.
+///
+/// After a timeout, a region is read alone: the responses of others would delay it.
 fn read_ahead<'a, 'c>(
     cluster: &'a Arc<Cluster>,
     call: &Call<'c>,
-    cursor: &ScanCursor,
+    cursor: &mut ScanCursor,
+    kept_limit: &KeptRowLimit,
     regions: usize,
     max_version: u64,
 ) -> FuturesOrdered<impl Future<Output = Result<LockPage>> + use<'a, 'c>> {
@@ -231,27 +232,44 @@ fn read_ahead<'a, 'c>(
     let mut ahead = cursor.clone();
     while reads.len() < regions && !ahead.done {
         let part = ahead.cached_part(cluster, call.now());
-        let read = read_region(cluster, call.split(), ahead.rest.clone(), max_version);
-        reads.push_back(read);
-        let Some(part) = part else { break };
+        let mut part_call = call.split();
+        part_call.row_limit = cursor.row_limit;
+        part_call
+            .row_limit
+            .adopt(kept_limit.of_keys(part.as_ref().unwrap_or(&ahead.rest)));
+        let is_limited = part_call.row_limit.rows() < PAGE_SIZE;
+        if reads.is_empty() {
+            cursor.row_limit = part_call.row_limit;
+        } else if is_limited {
+            break;
+        }
+
+        reads.push_back(read_region(
+            cluster,
+            part_call,
+            ahead.rest.clone(),
+            max_version,
+        ));
+        let Some(part) = part.filter(|_| !is_limited) else {
+            break;
+        };
         ahead.advance(&part, None, false);
     }
     reads
 }
 
 /// Waits for the page at the cursor. If that takes
-/// too long, the next page has fewer.
+/// too long, the next page has fewer locks.
 async fn next_read(
-    cursor: &ScanCursor,
+    cursor: &mut ScanCursor,
     kept_limit: &KeptRowLimit,
     call: &Call<'_>,
     reads: &mut (impl Stream<Item = Result<LockPage>> + Unpin),
 ) -> Result<Option<LockPage>> {
     let rows = PAGE_SIZE.min(cursor.row_limit.rows());
-    let lower_limit = || {
-        let mut lowered = cursor.row_limit;
-        lowered.on_timeout(rows);
-        kept_limit.keep(&cursor.rest, lowered);
+    let mut lower_limit = || {
+        cursor.row_limit.on_timeout(rows);
+        kept_limit.keep(&cursor.rest, cursor.row_limit);
     };
     // A caller may also limit its time by dropping the future.
     let on_drop = OnDrop(|| {
@@ -265,7 +283,12 @@ async fn next_read(
     if read.as_ref().is_err_and(Error::is_wait_for_rows) {
         lower_limit();
     }
-    read.map_err(|error| error.advising(Advice::for_page(rows)))
+    let advice = if rows > 1 {
+        Advice::RepeatLockScan
+    } else {
+        Advice::LongerTimeout
+    };
+    read.map_err(|error| error.advising(advice))
 }
 
 /// Reads a page from the first region of a range.

@@ -48,6 +48,8 @@ pub(crate) struct SentRequest {
 /// The newest epochs that clients have received, and how often they ignored them.
 #[derive(Debug, Default)]
 pub(crate) struct ProtocolChecks {
+    /// The requests that a call may send beyond [`REQUESTS_MAX`], if its work is that large.
+    pub(crate) further_requests: u32,
     /// By client, region and call: two calls of one client may learn of an epoch at different
     /// times.
     known_epochs: BTreeMap<(ClientId, u64, u64), KnownEpoch>,
@@ -91,7 +93,7 @@ impl ProtocolChecks {
             true => COMMIT_REQUESTS_PER_SECOND_MAX,
             false => REQUESTS_PER_SECOND_MAX,
         };
-        let is_storm = total > REQUESTS_MAX || this_second > per_second;
+        let is_storm = total > REQUESTS_MAX + self.further_requests || this_second > per_second;
         if is_storm && self.violation.is_none() {
             let detail = format!(
                 "{label} of {client} has sent {total} requests, {this_second} of them in one second"

@@ -11,34 +11,33 @@ use crate::base::Why;
 /// The change that lets a call end in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Advice {
-    /// The next call has a smaller page.
-    Continue,
+    /// The next call of the same scan has a smaller page.
+    ContinueScan,
+    /// The client's next scan of these locks has a smaller page.
+    RepeatLockScan,
     /// The call has all its rows or none.
     FewerRows,
     /// The call can't be made smaller.
     LongerTimeout,
-}
-
-impl Advice {
-    /// The advice after a page of at most this many rows.
-    pub(crate) fn for_page(rows: u32) -> Self {
-        if rows > 1 {
-            Advice::Continue
-        } else {
-            Advice::LongerTimeout
-        }
-    }
+    /// A feed has to scan a region on one stream.
+    LongerStreams,
 }
 
 impl fmt::Display for Advice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("if the store is healthy, ")?;
         f.write_str(match self {
-            Advice::Continue => {
-                "the page was too large for the timeout: the next page has fewer rows, so call again, or raise the timeout"
+            Advice::ContinueScan => {
+                "the page was too large for the timeout: continue the same `Scan`, which now requests fewer rows; a new one needs a lower `page_size`, or a longer timeout"
+            }
+            Advice::RepeatLockScan => {
+                "the page was too large for the timeout: call again, since the next page has fewer locks, or raise the timeout"
+            }
+            Advice::LongerStreams => {
+                "its streams end before the changes of one region have arrived: raise the time limit of any proxy, or split the region"
             }
             Advice::FewerRows => {
-                "the call has too many rows for its timeout: split it into smaller calls, or raise the timeout"
+                "the call has too many rows for its timeout: split it into smaller calls, or raise the timeout (above a minute, also `requests.range_timeout`)"
             }
             Advice::LongerTimeout => "the call needs more time: raise the timeout",
         })
@@ -65,11 +64,19 @@ impl Error {
     }
 
     /// Sets the advice of [such an error](Self::is_wait_for_rows). Returns others unchanged.
-    pub(crate) fn advising(mut self, advice: Advice) -> Self {
-        let advice = self.is_wait_for_rows().then_some(advice);
+    pub(crate) fn advising(self, advice: Advice) -> Self {
+        if self.is_wait_for_rows() {
+            self.with_advice(advice)
+        } else {
+            self
+        }
+    }
+
+    /// Sets the advice of a call whose time or whose retries have run out.
+    pub(crate) fn with_advice(mut self, advice: Advice) -> Self {
         match &mut self {
-            Error::DeadlineExceeded(exceeded) => exceeded.advice = advice,
-            Error::Unavailable(failure) => failure.advice = advice,
+            Error::DeadlineExceeded(exceeded) => exceeded.advice = Some(advice),
+            Error::Unavailable(failure) => failure.advice = Some(advice),
             _ => {}
         }
         self

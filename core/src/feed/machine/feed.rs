@@ -11,6 +11,7 @@ use super::state::{
     Registration, ReportTimes, ResolvedMark, RoundSchedule,
 };
 use crate::backoff::{Backoffer, budget};
+use crate::base::error::Advice;
 use crate::base::{Error, Instant, Key, KeyRange, Random, Result, Timestamp};
 use crate::feed::change::ChangeBatch;
 use crate::feed::changes::{FeedLimits, HeldChanges};
@@ -481,7 +482,14 @@ impl FeedMachine {
                 *backoff = no_failures.backoff;
                 // A report of the feed's lag names the last error.
                 backoff.remember(error, self.now);
-                self.on_error(exhausted);
+                let failures = &piece.state.failures;
+                let is_cut_off = piece.state.cause == FeedCause::StreamEnded
+                    && !failures.rescan_delay().is_zero();
+                self.on_error(if is_cut_off {
+                    exhausted.with_advice(Advice::LongerStreams)
+                } else {
+                    exhausted
+                });
                 RETRY_DELAY
             }
         };

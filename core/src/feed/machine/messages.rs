@@ -69,7 +69,10 @@ impl FeedMachine {
         };
         let successor = stream.pass_queue_on(self.now);
         for start in stream.pieces() {
-            if let Some(piece) = self.pieces.get_mut(start) {
+            // A piece whose scan is cut off each time keeps its budget, so that it causes an error.
+            if let Some(piece) = self.pieces.get_mut(start)
+                && piece.state.failures.rescan_delay().is_zero()
+            {
                 piece.state.failures.backoff = backoff.split();
             }
         }

@@ -20,6 +20,8 @@ pub(super) async fn run(sim: &Sim, rng: &mut SimRng) -> CheckResult {
         world.regions = rng.range(150..=250) as usize;
         world.rows = world.regions;
         world.value_bytes = 1;
+        // Each registration takes four requests, and is repeated after a reset.
+        sim.shared.lock().protocol_checks.further_requests = 20 * world.regions as u32;
     } else {
         // The stores share the link, and each has a scan in flight.
         let region_bytes = world.capacity / rng.log_uniform(6..=30) as usize;

@@ -3,7 +3,7 @@
 use tikv_core::Result;
 use tikv_proto::kvrpcpb;
 
-use super::world::{World, expect_keys, unless_temporary};
+use super::world::{Limit, World, expect_keys, unless_temporary};
 use crate::check::{CheckResult, Violation};
 use crate::sim::{Sim, SimRng};
 
@@ -12,6 +12,11 @@ pub(super) async fn run(sim: &Sim, rng: &mut SimRng) -> CheckResult {
     world.key_bytes = rng.log_uniform(300..=3_000) as usize;
     // A lock has its key, and the primary key.
     let lock_bytes = 2 * world.key_bytes;
+    if world.limit == Limit::RequestTimeout {
+        // The smallest part is a lock from each of the 16 regions that are read at once, since
+        // their requests are retried together.
+        world.capacity = world.capacity.max(32 * lock_bytes);
+    }
     world.rows = world.capacity * rng.log_uniform(3..=24) as usize / lock_bytes;
     world.regions = world.regions.min(world.rows);
     world.build(sim);

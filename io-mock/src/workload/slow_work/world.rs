@@ -153,6 +153,10 @@ impl World {
             config.requests.range_timeout = self.time;
             config.requests.write_execution_limit = self.time / 2;
         }
+        if self.limit == Limit::CallTimeout {
+            // As the advice to raise the timeout says.
+            config.requests.range_timeout = Duration::from_secs(3_600);
+        }
         config
     }
 

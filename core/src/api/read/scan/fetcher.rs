@@ -116,6 +116,7 @@ impl Fetcher {
             let mut row_limit = cursor.row_limit;
             let fetched = source.page(&mut call, cursor, part, requests).await;
             std::mem::forget(on_cancel);
+            let fetched = fetched.map_err(|error| error.advising(requests.advice()));
             if let Err(error) = &fetched {
                 // The call has not seen the timeouts of parts, nor those of reads of values.
                 if error.is_wait_for_rows() {

@@ -56,7 +56,7 @@ use crate::txn::buffer::UndoMark;
 /// time. `into_vec` and `count` can't be continued.
 ///
 /// A scan returns the rows before a locked one, and waits for the lock only when the caller asks for
-/// the next row.
+/// the next row. A [`sample`](Scan::sample) waits for all locks of a page.
 ///
 /// The stream cannot tell when its consumer stops waiting, so the timeout of its next row runs from
 /// the first poll. The timeout restarts only if the stream is next polled more than 100 ms after
@@ -519,9 +519,7 @@ impl Scan {
         }
 
         let fetcher = &mut self.fetcher;
-        let row_limit = self.cursor.row_limit;
         let fetched = ready!(fetcher.poll(cx, is_new, &mut self.cursor.row_limit));
-        let fetched = fetched.map_err(|error| error.advising(self.plan.advice(row_limit)));
         if let Some(txn) = fetcher.source.txn()
             && !matches!(fetched, Ok(None))
         {

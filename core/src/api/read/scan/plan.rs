@@ -110,8 +110,21 @@ pub(super) struct Requests {
     pub(super) part_rows: u32,
     /// The rows that all parts together may request.
     pub(super) budget: u32,
-    /// Whether the caller takes all rows, so that the page need not end before a locked one.
-    pub(super) awaits_all_locks: bool,
+    /// Whether one call takes all rows, so that the page need not end before a locked one.
+    pub(super) is_one_call: bool,
+}
+
+impl Requests {
+    /// The advice if the page does not arrive in time.
+    pub(super) fn advice(&self) -> Advice {
+        if self.is_one_call {
+            Advice::FewerRows
+        } else if self.limit > 1 {
+            Advice::ContinueScan
+        } else {
+            Advice::LongerTimeout
+        }
+    }
 }
 
 /// The facts about a fetched page that decide the next requests.
@@ -176,16 +189,7 @@ impl ScanPlan {
             parts: if starts_parts { parts } else { 0 },
             part_rows: regions.part_rows(budget).min(saturate(wanted_rows)),
             budget,
-            awaits_all_locks: self.is_one_call,
-        }
-    }
-
-    /// The advice after a page with this limit has timed out.
-    pub(super) fn advice(&self, row_limit: RowLimit) -> Advice {
-        if self.is_one_call {
-            Advice::FewerRows
-        } else {
-            Advice::for_page(row_limit.rows())
+            is_one_call: self.is_one_call,
         }
     }
 

@@ -109,7 +109,7 @@ impl ScanSource {
         } else {
             let limit = requests.limit;
             fetched.page = self
-                .read(call, &mut fetched.cursor, limit, requests.awaits_all_locks)
+                .read(call, &mut fetched.cursor, limit, requests.is_one_call)
                 .await?;
         }
         fetched.cursor.keys_only = keys_only;
@@ -178,7 +178,7 @@ impl ScanSource {
             }
         }
         fetched.page = self
-            .read(call, &mut fetched.cursor, limit, requests.awaits_all_locks)
+            .read(call, &mut fetched.cursor, limit, requests.is_one_call)
             .await?;
         Ok(())
     }
@@ -189,7 +189,7 @@ impl ScanSource {
         call: &mut Call<'_>,
         cursor: &mut ScanCursor,
         limit: u32,
-        awaits_all_locks: bool,
+        is_one_call: bool,
     ) -> Result<Page> {
         let (reads, mut locked_rows) = match self {
             ScanSource::Refused(reason) => return Err(Error::invalid_argument(*reason)),
@@ -205,7 +205,9 @@ impl ScanSource {
             ScanSource::Snapshot(reads) => (reads, LockedRows::Wait),
             ScanSource::Transaction(txn) => (&txn.reads, txn.locked_rows),
         };
-        if locked_rows == LockedRows::Wait && !awaits_all_locks {
+        // TiKV counts the rows of a sample from the start of each page, so a page that ended before
+        // a lock would be followed by every row up to it.
+        if locked_rows == LockedRows::Wait && !is_one_call && cursor.sample_step <= 1 {
             locked_rows = LockedRows::WaitForFirst;
         }
         reads.scan_page(call, cursor, limit, locked_rows).await

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use futures_util::TryStreamExt;
 use tikv_core::{Error, Result, Scan, TransactionClient};
 use tikv_mock::Failure;
 use tikv_proto::kvrpcpb;
 
-use crate::{Requests, SECOND, WAY, calm, fail, with_old};
+use crate::{Requests, SECOND, WAY, calm, fail_for_key, with_old};
 
 const KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 
@@ -46,7 +47,7 @@ async fn take(scan: &mut Scan, rows: usize) -> Result<String> {
 }
 
 #[test]
-fn the_rows_before_a_lock_need_neither_a_wait_nor_a_check() {
+fn the_rows_before_a_live_lock_need_only_its_check() {
     for (is_reverse, before, after) in [(false, "abcd", "efgh"), (true, "hgf", "edcba")] {
         calm(&[]).run(async |sim| {
             let client = with_old(&sim, &KEYS).await?;
@@ -58,7 +59,7 @@ fn the_rows_before_a_lock_need_neither_a_wait_nor_a_check() {
                 }
                 let began = sim.now();
                 assert_eq!(take(&mut scan, before.len()).await?, before);
-                assert_eq!(sim.now().since(began), 2 * WAY);
+                assert!(sim.now().since(began) <= 6 * WAY);
             }
 
             let mut scan = txn.scan(..);
@@ -92,7 +93,7 @@ fn a_scan_that_has_waited_for_one_lock_does_not_wait_for_the_next() {
 }
 
 #[test]
-fn many_expired_locks_cost_two_pages_together() {
+fn locks_that_need_no_wait_do_not_end_the_page() {
     calm(&[]).run(async |sim| {
         let client = with_old(&sim, &KEYS).await?;
         for key in &KEYS[1..] {
@@ -102,7 +103,7 @@ fn many_expired_locks_cost_two_pages_together() {
         let requests = Requests::record(&sim);
         let mut scan = client.snapshot().await?.scan(..);
         assert_eq!(take(&mut scan, KEYS.len()).await?, KEYS.concat());
-        assert_eq!(requests.count("Scan"), 2);
+        assert_eq!(requests.count("Scan"), 1);
         Ok(())
     });
 }
@@ -121,13 +122,28 @@ fn a_call_that_collects_all_rows_reads_its_page_once() {
 }
 
 #[test]
-fn a_lock_that_cannot_be_checked_does_not_delay_the_rows_before_it() {
+fn a_lock_that_cannot_be_checked_does_not_withhold_the_rows_before_it() {
     calm(&[]).run(async |sim| {
         let client = with_old(&sim, &KEYS).await?;
+        crash_at(&client, "b", Duration::ZERO).await?;
         sim.cluster().leave_lock("e", 60 * SECOND);
-        fail(&sim, "CheckTxnStatus", Failure::LoseReply);
+        fail_for_key(&sim, "CheckTxnStatus", "e", Failure::LoseReply);
         let mut scan = client.with_timeout(SECOND).snapshot().await?.scan(..);
         assert_eq!(take(&mut scan, 4).await?, "abcd");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_sample_does_not_begin_to_count_again_at_a_lock() {
+    calm(&[]).run(async |sim| {
+        let client = with_old(&sim, &KEYS).await?;
+        crash_at(&client, "f", SECOND).await?;
+        let snapshot = client.snapshot().await?;
+        let rows: Vec<_> = snapshot.scan(..).sample(3).try_collect().await?;
+        let keys = String::from_iter(rows.iter().map(|row| char::from(row.key()[0])));
+        // TiKV reports each locked row, and does not count it.
+        assert_eq!(keys, "adfh");
         Ok(())
     });
 }
