@@ -116,6 +116,7 @@ impl ResourceGroups {
         // requests of the group wait instead.
         let may_wait = !command.ignores_limit();
         let mut has_requested = false;
+        let mut requests_before = None;
         let retry_deadline = call.deadline().unwrap_or(began + WAIT_MAX);
         loop {
             let now = call.now();
@@ -140,10 +141,10 @@ impl ResourceGroups {
             };
 
             // Other requests may have used up the tokens that PD granted for this one.
-            let last_began = refused.completed_request_began;
             let may_get_more = group.lock().has_reserve() && now < retry_deadline;
-            // The first token request may have been sent before this request was counted.
-            let pd_knows_demand = has_requested && last_began >= began;
+            // A token request that was already in flight does not include this request's demand.
+            let earlier = *requests_before.get_or_insert(refused.requests);
+            let pd_knows_demand = has_requested && refused.requests.has_ended_new_one(earlier);
             let is_exhausted = pd_knows_demand && !may_get_more;
             if is_exhausted || refused.next_request_at >= wait_deadline {
                 return Err(Error::Throttled {
@@ -154,9 +155,7 @@ impl ResourceGroups {
 
             // In a simulation PD may respond in no time, and then no deadline would end this loop.
             let next_request_at = if pd_knows_demand {
-                refused
-                    .next_request_at
-                    .max(last_began + REQUEST_INTERVAL_MIN)
+                refused.next_request_at.max(now + REQUEST_INTERVAL_MIN)
             } else {
                 refused.next_request_at
             };

@@ -70,8 +70,7 @@ pub(crate) struct GroupLimiter {
     demand_per_second: f64,
     /// The start time of the last request to PD.
     requested_at: Instant,
-    /// `requested_at` of the last request to PD that has ended.
-    completed_request_began: Instant,
+    requests: TokenRequests,
     /// Whether PD has spread its last grant over a whole period, so that the group may be at its
     /// limit.
     is_limited: bool,
@@ -87,13 +86,27 @@ pub(crate) struct GroupLimiter {
     accounted_by_store: BTreeMap<u64, Consumption>,
 }
 
+/// The numbers of a group's requests to PD. Their times would not show which of two events was
+/// first, since a clock may give both the same time.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct TokenRequests {
+    begun: u64,
+    ended: u64,
+}
+
+impl TokenRequests {
+    /// Whether a request has begun after `earlier`, and has ended.
+    pub(crate) fn has_ended_new_one(self, earlier: TokenRequests) -> bool {
+        self.ended > earlier.begun
+    }
+}
+
 /// The refusal of a request for which the bucket has too few tokens.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct OutOfTokens {
     /// The time until enough tokens have accrued, if PD grants none.
     pub(crate) wait: Duration,
-    /// Start time of the last completed request to PD. A request in flight may still bring tokens.
-    pub(crate) completed_request_began: Instant,
+    pub(crate) requests: TokenRequests,
     /// The earliest time of the next request to PD.
     pub(crate) next_request_at: Instant,
     /// The number of tokens that the request needs.
@@ -109,7 +122,7 @@ impl GroupLimiter {
             demand: 0.0,
             demand_per_second: 0.0,
             requested_at: now,
-            completed_request_began: now,
+            requests: TokenRequests::default(),
             latency: Duration::ZERO,
             credit: None,
             is_limited: false,
@@ -140,7 +153,7 @@ impl GroupLimiter {
         taken.map_err(|wait| OutOfTokens {
             wait,
             tokens,
-            completed_request_began: self.completed_request_began,
+            requests: self.requests,
             next_request_at: planned.unwrap_or(now),
         })
     }
@@ -214,6 +227,7 @@ impl GroupLimiter {
         let wanted = (self.needed() * AMPLIFICATION).max(self.demand);
         self.demand = 0.0;
         self.requested_at = now;
+        self.requests.begun += 1;
 
         // The clients of a group that is at its limit would exceed the limit if PD's usual latency
         // gave each of them credit.
@@ -258,7 +272,7 @@ impl GroupLimiter {
     }
 
     fn end_request(&mut self, now: Instant) {
-        self.completed_request_began = self.requested_at;
+        self.requests.ended = self.requests.begun;
         if let Some(credit) = self.credit.take() {
             self.bucket.write_off(now, credit);
         }
@@ -400,30 +414,30 @@ mod tests {
         }
         // The tokens of a refused request are requested in full, regardless of the average.
         let refused = group.take(at(15_000), 1000.0, PERIOD).unwrap_err();
-        assert_eq!(
-            (refused.wait, refused.completed_request_began),
-            (Duration::MAX, at(15_000))
-        );
+        assert_eq!(refused.wait, Duration::MAX);
         let before = group.bucket.available(at(20_000));
         let (value, _) = amounts(&group.token_request(at(20_000))).unwrap();
         assert!(value >= 1000.0 - before, "{value}");
     }
 
-    /// A waiter fails as throttled only after a token request has ended, not while it is in flight.
+    /// A waiter fails as throttled only after a token request with its demand has ended.
     #[test]
-    fn a_request_for_tokens_counts_only_once_it_has_ended() {
+    fn a_request_for_tokens_counts_only_if_it_is_new_and_has_ended() {
         let mut group = group(100);
-        let refused = |group: &mut GroupLimiter, ms| group.take(at(ms), 500.0, PERIOD).unwrap_err();
-        refused(&mut group, 10);
+        let requests = |group: &mut GroupLimiter| {
+            let refused = group.take(at(10), 5000.0, PERIOD).unwrap_err();
+            refused.requests
+        };
+        let before_first = requests(&mut group);
         group.token_request(at(10)).unwrap();
-        assert_eq!(refused(&mut group, 20).completed_request_began, at(0));
-        group.on_grant(at(30), Some(&granted(0.0, 0)));
-        assert_eq!(refused(&mut group, 30).completed_request_began, at(10));
-        let request = group.token_request(at(30)).unwrap();
-        assert_eq!(refused(&mut group, 30).completed_request_began, at(10));
-        group.on_request_failed(at(40), &request);
-        let refused = group.take(at(40), 5000.0, PERIOD).unwrap_err();
-        assert_eq!(refused.completed_request_began, at(30));
+        let during_first = requests(&mut group);
+        assert!(!during_first.has_ended_new_one(before_first));
+        group.on_grant(at(10), Some(&granted(0.0, 0)));
+        assert!(requests(&mut group).has_ended_new_one(before_first));
+        let second = group.token_request(at(10)).unwrap();
+        assert!(!requests(&mut group).has_ended_new_one(during_first));
+        group.on_request_failed(at(10), &second);
+        assert!(requests(&mut group).has_ended_new_one(during_first));
     }
 
     #[test]

@@ -407,3 +407,16 @@ fn a_large_commit_waits_for_its_units_if_pd_responds_in_no_time() {
         });
     }
 }
+
+/// The lock request starts a token request, which is still in flight when the prewrite needs units.
+#[tokio::test(start_paused = true)]
+async fn a_token_request_of_the_same_instant_does_not_count_for_a_later_write() -> Result<()> {
+    let cluster = tikv_mock::Cluster::start();
+    let client = cluster.client().await?.with_resource_group("g");
+    put_group(&client, 200).await?;
+    let txn = client.begin_pessimistic().await?;
+    txn.batch_put(["a", "b"].map(|key| (key, vec![7; 100_000])))
+        .await?;
+    txn.commit().await?;
+    Ok(())
+}
