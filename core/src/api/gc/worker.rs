@@ -11,7 +11,7 @@ use crate::base::{Error, OnDrop};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::AdminMeasure;
 use crate::txn::gc::claim::INTERVAL;
-use crate::txn::gc::schedule::{Schedule, run_if_due};
+use crate::txn::gc::schedule::{WorkerState, run_if_due};
 
 /// The retry interval after a failed round.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -53,13 +53,13 @@ impl Gc {
         let runtime = Runtime::new(gc.handle.driver.clone());
         let work = async move {
             let driver = &gc.handle.driver;
-            let mut schedule = Schedule::default();
+            let mut state = WorkerState::default();
             let gauge = |is_running| driver.measure(&AdminMeasure::GcWorker { is_running }.into());
             gauge(true);
             let _running = OnDrop(|| gauge(false));
             loop {
                 let began = driver.now();
-                let delay = match run_if_due(&gc, keep, &mut schedule).await {
+                let delay = match run_if_due(&gc, keep, &mut state).await {
                     Ok(()) => INTERVAL,
                     Err(Error::Closed) => return,
                     Err(cause) => {

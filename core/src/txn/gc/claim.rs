@@ -5,9 +5,13 @@
 //! the time into PD's metadata, and the others run none until that is an interval old.
 //!
 //! The claim only saves work. Concurrent rounds are safe, so a worker that can't reach the claim
-//! runs its round anyway. A worker whose round has failed retries without a new claim, since the fault
-//! may be its own, and another worker may succeed. For the same reason, a slow round does not renew
-//! its claim.
+//! runs its round anyway. A worker whose round has failed retries without a new claim, since the
+//! fault may be its own, and another worker may succeed. For the same reason, a slow round does not
+//! renew its claim.
+//!
+//! A worker that is restarted in each round would take the claim as soon as it is free, and keep all
+//! others from finishing one. So there is a second claim for taking over a round, which a worker
+//! requests only after it has itself seen that round stall.
 
 use std::time::Duration;
 
@@ -21,23 +25,34 @@ use crate::call::counted;
 pub(crate) const INTERVAL: Duration = Duration::from_secs(600);
 /// The margin by which PD's clock may fall short of an interval, due to latency and clock drift.
 const TOLERANCE: Duration = Duration::from_secs(30);
-/// The value is a timestamp, as a decimal number. A keyspace with a collector of its own appends a
-/// slash and its id to the key.
-const KEY: &str = "/tikv-rust/gc/round";
+/// The keys of the claims. A value is a timestamp, as a decimal number. A keyspace with a collector
+/// of its own appends a slash and its id to the key.
+pub(super) const ROUND_KEY: &str = "/tikv-rust/gc/round";
+pub(super) const TAKEOVER_KEY: &str = "/tikv-rust/gc/takeover";
 
-/// A worker's view of the claim.
-#[derive(Default)]
-pub(super) struct Claim {
+/// A worker's view of a claim.
+pub(super) struct RoundClaim {
+    key: &'static str,
     /// The last value that this worker has written.
     own: Timestamp,
     /// Whether its last round has failed, and no other worker has been seen since.
     has_failed: bool,
 }
 
-impl Claim {
+impl RoundClaim {
+    pub(super) fn new(key: &'static str) -> Self {
+        RoundClaim {
+            key,
+            own: Timestamp::default(),
+            has_failed: false,
+        }
+    }
+
     /// Returns whether this worker may run a round. `now` is a timestamp that only it has.
     pub(super) async fn take(&mut self, gc: &Collector, now: Timestamp) -> bool {
-        if read(gc).await.is_ok_and(|last| !self.is_free(last, now)) {
+        let key = full_key(gc, self.key);
+        let last = read(gc, &key).await;
+        if last.is_ok_and(|last| !self.is_free(last, now)) {
             self.has_failed = false;
             return false;
         }
@@ -45,7 +60,7 @@ impl Claim {
             return true;
         }
         // Other workers may have read the same value. Only the first of them replaces that one.
-        let is_lost = write(gc, now)
+        let is_lost = write(gc, &key, now)
             .await
             .is_ok_and(|replaced| !self.is_free(replaced, now));
         if !is_lost {
@@ -73,10 +88,10 @@ pub(super) fn is_due(earlier: Timestamp, later: Timestamp) -> bool {
     Duration::from_millis(lag_ms) >= INTERVAL - TOLERANCE
 }
 
-fn key(gc: &Collector) -> Bytes {
+fn full_key(gc: &Collector, key: &'static str) -> Bytes {
     match gc.handle.cluster.pd.codec().keyspace() {
-        Some(id) => format!("{KEY}/{id}").into(),
-        None => KEY.into(),
+        Some(id) => format!("{key}/{id}").into(),
+        None => key.into(),
     }
 }
 
@@ -88,20 +103,20 @@ fn parse(value: &[u8]) -> Timestamp {
     number.unwrap_or(0).into()
 }
 
-async fn read(gc: &Collector) -> Result<Timestamp> {
+async fn read(gc: &Collector, key: &Bytes) -> Result<Timestamp> {
     counted!(gc.handle, "gc_claim", TSO_MS, |call| {
-        let value = gc.handle.cluster.pd.metadata(call, key(gc)).await?;
+        let value = gc.handle.cluster.pd.metadata(call, key.clone()).await?;
         Ok(parse(&value))
     })
     .await
 }
 
 /// Returns the value that was replaced.
-async fn write(gc: &Collector, claimed_at: Timestamp) -> Result<Timestamp> {
+async fn write(gc: &Collector, key: &Bytes, claimed_at: Timestamp) -> Result<Timestamp> {
     counted!(gc.handle, "gc_claim", TSO_MS, |call| {
         let value = claimed_at.as_u64().to_string().into();
         let pd = &gc.handle.cluster.pd;
-        Ok(parse(&pd.replace_metadata(call, key(gc), value).await?))
+        Ok(parse(&pd.replace_metadata(call, key.clone(), value).await?))
     })
     .await
 }
@@ -113,9 +128,9 @@ mod tests {
     #[test]
     fn a_claim_is_free_if_it_is_old_or_the_workers_own() {
         let minutes = |minutes: u64| Timestamp::new(minutes * 60_000, 0);
-        let claim = Claim {
+        let claim = RoundClaim {
             own: minutes(95),
-            has_failed: false,
+            ..RoundClaim::new(ROUND_KEY)
         };
         for (last, expected) in [
             (0, true),

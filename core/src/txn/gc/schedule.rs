@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::Collector;
-use super::claim::{Claim, is_due};
+use super::claim::{ROUND_KEY, RoundClaim, TAKEOVER_KEY, is_due};
 use crate::base::{Error, KeyRange, Result, Timestamp};
 use crate::pd::{Advanced, GcState};
 use crate::telemetry::event::Event;
@@ -17,20 +17,29 @@ use crate::txn::timestamps::before;
 const CONCURRENCY: usize = 8;
 
 /// The state that a worker keeps from one interval to the next.
-#[derive(Default)]
-pub(crate) struct Schedule {
-    /// The safe point of a round that had not ended the last time.
-    unfinished: Option<Timestamp>,
-    claim: Claim,
+pub(crate) struct WorkerState {
+    /// The safe point of the last finished round, when this worker last saw an unfinished one.
+    collected_before: Option<Timestamp>,
+    round: RoundClaim,
+    takeover: RoundClaim,
+}
+
+impl Default for WorkerState {
+    fn default() -> Self {
+        WorkerState {
+            collected_before: None,
+            round: RoundClaim::new(ROUND_KEY),
+            takeover: RoundClaim::new(TAKEOVER_KEY),
+        }
+    }
 }
 
 /// Runs a round if one is due.
 pub(crate) async fn run_if_due(
     gc: &Collector,
     keep: Duration,
-    schedule: &mut Schedule,
+    worker: &mut WorkerState,
 ) -> Result<()> {
-    let Schedule { unfinished, claim } = schedule;
     let now = gc.current_timestamp().await?;
     // The logical part makes the target differ from those of other processes; see `is_won`.
     let target = Timestamp::new(before(now, keep)?.physical_ms(), now.logical());
@@ -49,10 +58,10 @@ pub(crate) async fn run_if_due(
             Err(Error::Pd { .. }) if gc.state().await?.txn_safe_point > target => return Ok(()),
             advanced => advanced?,
         };
-        if is_won(&advanced, target) && claim.take(gc, now).await {
+        if is_won(&advanced, target) && worker.round.take(gc, now).await {
             // If `collect` fails, the next call of this function continues the round.
-            *unfinished = Some(advanced.new);
-            return collect(gc, claim, &ranges, advanced).await;
+            worker.collected_before = Some(state.gc_safe_point);
+            return collect(gc, &mut worker.round, &ranges, advanced).await;
         }
         if !advanced.blocker.is_empty() {
             gc.handle.driver.report(&Event::GcBlocked {
@@ -65,13 +74,20 @@ pub(crate) async fn run_if_due(
     let Some(safe_point) = unfinished_round(state) else {
         return Ok(());
     };
-    // A round that was already unfinished the last time counts as abandoned. Behind a barrier, no
-    // later round may follow, and this worker may be restarted before it looks again.
-    let previous = unfinished.replace(safe_point);
-    let is_abandoned = is_behind || previous == Some(safe_point);
-    if is_abandoned && claim.take(gc, now).await {
+    let previous = worker.collected_before.replace(state.gc_safe_point);
+    let claim = if previous == Some(state.gc_safe_point) {
+        // No round has ended since the last time.
+        &mut worker.takeover
+    } else if is_behind {
+        // Behind a barrier, no later round may follow, and this worker may be restarted before it
+        // looks again.
+        &mut worker.round
+    } else {
+        return Ok(());
+    };
+    if claim.take(gc, now).await {
         let advanced = Advanced {
-            new: state.txn_safe_point,
+            new: safe_point,
             ..Advanced::default()
         };
         let ranges = gc.ranges().await?;
@@ -83,7 +99,7 @@ pub(crate) async fn run_if_due(
 /// Runs a round that the claim has permitted.
 async fn collect(
     gc: &Collector,
-    claim: &mut Claim,
+    claim: &mut RoundClaim,
     ranges: &[KeyRange],
     advanced: Advanced,
 ) -> Result<()> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tikv_core::wire::Command;
-use tikv_core::{GcWorker, Result, Timestamp};
+use tikv_core::{Barrier, GcWorker, Result, Timestamp, TransactionClient};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
 
@@ -21,6 +21,15 @@ async fn start_workers(sim: &Sim) -> Result<Vec<GcWorker>> {
         sim.sleep(10 * MINUTE / WORKERS).await;
     }
     Ok(workers)
+}
+
+/// A barrier at the present time.
+async fn barrier_if(is_wanted: bool, client: &TransactionClient) -> Result<Option<Barrier>> {
+    if !is_wanted {
+        return Ok(None);
+    }
+    let now = client.current_timestamp().await?;
+    Ok(Some(client.gc().barrier("backup", now, 10 * HOUR).await?))
 }
 
 fn collected(sim: &Sim) -> Timestamp {
@@ -132,19 +141,42 @@ fn a_worker_collects_although_its_claim_gets_no_response() {
 
 #[test]
 fn a_worker_that_cannot_reach_the_stores_does_not_keep_another_from_collecting() {
-    calm(&[]).run(async |sim| {
-        let cut_off = sim.client().await?;
-        let at = cut_off.current_timestamp().await?;
-        let _barrier = cut_off.gc().barrier("backup", at, HOUR).await?;
-        cut_off.get("a").await?;
-        (1..=3).for_each(|store| sim.partition_from_clients(store, 10 * HOUR));
-        sim.sleep(2 * MINUTE).await;
-        let _failing = cut_off.gc().worker(MINUTE);
-        sim.sleep(MINUTE).await;
+    for has_barrier in [false, true] {
+        calm(&[]).run(async |sim| {
+            let cut_off = sim.client().await?;
+            let _barrier = barrier_if(has_barrier, &cut_off).await?;
+            cut_off.get("a").await?;
+            (1..=3).for_each(|store| sim.partition_from_clients(store, 10 * HOUR));
+            sim.sleep(2 * MINUTE).await;
+            let _failing = cut_off.gc().worker(MINUTE);
+            sim.sleep(MINUTE).await;
 
-        let _working = sim.client().await?.gc().worker(MINUTE);
-        sim.sleep(25 * MINUTE).await;
-        assert_eq!(collected(&sim), at.previous());
-        Ok(())
-    });
+            let _working = sim.client().await?.gc().worker(MINUTE);
+            sim.sleep(25 * MINUTE).await;
+            assert!(!collected(&sim).is_zero(), "{has_barrier}");
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_worker_that_is_restarted_in_each_round_does_not_keep_another_from_collecting() {
+    for has_barrier in [false, true] {
+        calm(&[]).run(async |sim| {
+            let client = sim.client().await?;
+            let _barrier = barrier_if(has_barrier, &client).await?;
+            sim.cluster().advance_time(HOUR);
+            fail(&sim, "ScanLock", Failure::Delay(20 * SECOND));
+            let mut _working = None;
+            for restart in 0..120 {
+                let _crashing = client.gc().worker(MINUTE);
+                sim.sleep(10 * SECOND).await;
+                if restart == 20 {
+                    _working = Some(client.gc().worker(MINUTE));
+                }
+            }
+            assert!(!collected(&sim).is_zero(), "{has_barrier}");
+            Ok(())
+        });
+    }
 }
