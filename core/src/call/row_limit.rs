@@ -10,6 +10,8 @@
 
 use crate::base::{KeyRange, Mutex};
 
+/// The number of ranges whose limits a client keeps. Beyond it, the oldest one is forgotten.
+const KEPT_LIMITS_MAX: usize = 64;
 /// After this many responses since a timeout, each response doubles the limit. If the size of the
 /// responses causes the timeouts, about one request in this many times out.
 const RESPONSES_BEFORE_GROWTH: u8 = 8;
@@ -56,10 +58,10 @@ impl RowLimit {
     }
 }
 
-/// The limit after the last timeouts of a scan, for the next scan of the same keys. It applies only
-/// where those timeouts were: the pages before them may be empty, and would let it grow again.
+/// The limits after the last timeouts of scans, for the next scans of the same keys. Each applies
+/// only where its timeouts were: the pages before them may be empty, and would let it grow again.
 #[derive(Debug, Default)]
-pub(crate) struct KeptRowLimit(Mutex<Option<(KeyRange, RowLimit)>>);
+pub(crate) struct KeptRowLimit(Mutex<Vec<(KeyRange, RowLimit)>>);
 
 impl KeptRowLimit {
     /// Keeps the limit of a scan that has timed out before it read the keys of `rest`.
@@ -67,36 +69,47 @@ impl KeptRowLimit {
         let mut kept = self.0.lock();
         // The responses that a scan has given up may make the next one time out at an earlier key.
         let mut end = Some(rest.start().next());
-        if let Some((keys, earlier_limit)) = kept.take()
-            && !keys.intersect(rest).is_empty()
-        {
-            end = keys.end().cloned();
+        for (keys, earlier_limit) in kept.extract_if(.., |(keys, _)| overlap(keys, rest)) {
+            end = end.max(keys.end().cloned());
             limit.adopt(earlier_limit);
         }
-        *kept = Some((KeyRange::new(rest.start(), end), limit));
+        if kept.len() == KEPT_LIMITS_MAX {
+            kept.remove(0);
+        }
+        kept.push((KeyRange::new(rest.start(), end), limit));
     }
 
     /// The limit of a request for these keys.
     pub(crate) fn of_keys(&self, requested: &KeyRange) -> RowLimit {
-        match &*self.0.lock() {
-            Some((keys, limit)) if !keys.intersect(requested).is_empty() => *limit,
-            _ => RowLimit::NONE,
+        let mut lowest = RowLimit::NONE;
+        for (keys, limit) in self.0.lock().iter() {
+            if overlap(keys, requested) {
+                lowest.adopt(*limit);
+            }
         }
+        lowest
     }
 
-    /// Notes that a page has covered these keys, so that the limit no longer applies up to them.
+    /// Notes that a page has covered these keys, so that a limit no longer applies up to them.
     pub(crate) fn on_page(&self, covered: &KeyRange, is_full: bool) {
-        let mut kept = self.0.lock();
-        let is_reached = |(keys, _): &mut (KeyRange, _)| !keys.intersect(covered).is_empty();
-        if let Some((keys, mut limit)) = kept.take_if(is_reached)
-            && let Some(end) = covered.end()
-        {
+        self.0.lock().retain_mut(|(keys, limit)| {
+            if !overlap(keys, covered) {
+                return true;
+            }
+            let Some(end) = covered.end() else {
+                return false;
+            };
             if is_full {
                 limit.on_response();
             }
-            *kept = Some((KeyRange::new(end, keys.end().cloned()), limit));
-        }
+            *keys = KeyRange::new(end, keys.end().cloned());
+            !keys.is_empty()
+        });
     }
+}
+
+fn overlap(first: &KeyRange, second: &KeyRange) -> bool {
+    !first.intersect(second).is_empty()
 }
 
 #[cfg(test)]
@@ -120,7 +133,7 @@ mod tests {
         kept.on_page(&("a".."d").into(), false);
         assert_eq!(limited(), "de");
         kept.keep(&("a".."c").into(), lowered);
-        assert_eq!(limited(), "a");
+        assert_eq!(limited(), "ade");
         kept.on_page(&(..).into(), false);
         assert_eq!(limited(), "");
     }

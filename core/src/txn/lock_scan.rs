@@ -258,8 +258,7 @@ fn read_ahead<'a, 'c>(
     reads
 }
 
-/// Waits for the page at the cursor. If that takes
-/// too long, the next page has fewer locks.
+/// Waits for the page at the cursor. If that takes too long, the next page has fewer locks.
 async fn next_read(
     cursor: &mut ScanCursor,
     kept_limit: &KeptRowLimit,
