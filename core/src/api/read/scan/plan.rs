@@ -117,12 +117,12 @@ pub(super) struct Requests {
 impl Requests {
     /// The advice if the page does not arrive in time.
     pub(super) fn advice(&self) -> Advice {
-        if self.is_one_call {
-            Advice::FewerRows
-        } else if self.limit > 1 {
-            Advice::ContinueScan
-        } else {
+        if self.limit <= 1 {
             Advice::LongerTimeout
+        } else if self.is_one_call {
+            Advice::FewerRows
+        } else {
+            Advice::ContinueScan
         }
     }
 }

@@ -7,7 +7,7 @@ use tikv_core::{Error, Result, Scan, TransactionClient};
 use tikv_mock::Failure;
 use tikv_proto::kvrpcpb;
 
-use crate::{Requests, SECOND, WAY, calm, fail_for_key, with_old};
+use crate::{Requests, SECOND, WAY, calm, fail, fail_for_key, with_old};
 
 const KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 
@@ -146,4 +146,24 @@ fn a_sample_does_not_begin_to_count_again_at_a_lock() {
         assert_eq!(keys, "adfh");
         Ok(())
     });
+}
+
+#[test]
+fn slow_checks_of_locks_do_not_cost_a_page_for_each_lock() {
+    for timeout in [SECOND, 60 * SECOND] {
+        calm(&[]).run(async |sim| {
+            let client = with_old(&sim, &KEYS).await?;
+            for key in &KEYS[1..] {
+                sim.cluster().leave_lock(*key, Duration::ZERO);
+            }
+            sim.sleep(SECOND).await;
+            let check_time = SECOND.min(timeout * 3 / 5);
+            fail(&sim, "CheckTxnStatus", Failure::Delay(check_time));
+            let requests = Requests::record(&sim);
+            let mut scan = client.with_timeout(timeout).snapshot().await?.scan(..);
+            assert_eq!(take(&mut scan, KEYS.len()).await?, KEYS.concat());
+            assert!(requests.count("Scan") <= 2, "{timeout:?}");
+            Ok(())
+        });
+    }
 }
