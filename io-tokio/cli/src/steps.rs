@@ -221,7 +221,8 @@ impl StepRunner {
             self.0.limit.set(Some(StepLimit::after_timeout(waited)));
             drop(permit);
             permit = self.acquire().await?;
-            if tokio::time::timeout(waited / 2, responds(scan)).await != Ok(true) {
+            // After more timeouts, the abandoned pages may delay even a tiny read.
+            if timeouts == 1 && tokio::time::timeout(waited / 2, responds(scan)).await != Ok(true) {
                 return Err(self.give_up(error));
             }
         }

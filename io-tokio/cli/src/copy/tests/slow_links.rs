@@ -384,13 +384,19 @@ async fn an_outage_ends_a_command_within_two_timeouts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_export_continues_if_single_rows_wait_behind_abandoned_pages() {
+async fn an_export_continues_if_small_reads_wait_behind_abandoned_pages() {
     let site = SlowSite::start(Work::Export, FAST, TIMEOUT).await;
     let first = OnceLock::new();
     site.served.cluster().on_request(move |it| {
-        let has_values = matches!(it.message, tikv::request::Command::Scan(scan)
-            if !scan.key_only && scan.start_key.starts_with(b"k/"));
-        let is_late = has_values && first.get_or_init(Instant::now).elapsed() < 6 * TIMEOUT;
+        let tikv::request::Command::Scan(scan) = it.message else {
+            return None;
+        };
+        if !scan.start_key.starts_with(b"k/") {
+            return None;
+        }
+        // From the second abandoned page on, every connection is busy.
+        let elapsed = first.get_or_init(Instant::now).elapsed();
+        let is_late = (!scan.key_only || elapsed >= 2 * TIMEOUT) && elapsed < 6 * TIMEOUT;
         is_late.then_some(tikv_mock::Failure::Delay(2 * TIMEOUT))
     });
     site.run(Work::Export).await.unwrap();
