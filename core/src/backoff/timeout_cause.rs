@@ -37,8 +37,9 @@ pub(super) fn keeps_earlier_cause(
             let is_contention = matches!(earlier, Error::Locked(_)) || earlier.is_retryable();
             let has_timed_out = matches!(last.error, TransportError::Deadline { .. })
                 || last.error.is_response_timeout();
-            // A distant store needs as long for this attempt as for the one before.
-            let is_short = retried_for < attempt_time + LONG_WAIT;
+            // A distant store needs as long for this attempt as for the one before, which had at
+            // least two round trips. This one may have another, for a timestamp.
+            let is_short = retried_for < attempt_time * 3 / 2 + LONG_WAIT;
             is_contention && has_timed_out && last.store.is_some() && is_short
         }
     }
