@@ -33,7 +33,7 @@ pub(super) async fn run(sim: &Sim, rng: &mut SimRng) -> CheckResult {
         let mut regions_per_task = 128;
         loop {
             let before = rest.clone();
-            let task = client.regions().for_each(before.clone(), &read_part);
+            let task = client.regions().for_each(before.clone(), read_part);
             let task = task
                 .concurrency(concurrency)
                 .regions_per_task(regions_per_task);

@@ -1,8 +1,11 @@
 //! The causes that a feed names when it does not catch up.
 
+use std::pin::pin;
+
+use futures_util::future::{Either, select};
 use tikv_mock::{Cluster, RegistrationError};
 
-use super::{MINUTE, Observer, SECOND};
+use super::{MINUTE, Observer, SECOND, changes_until, next_error};
 use crate::calm;
 
 /// The causes that a feed reports in 100 s after a fault.
@@ -59,4 +62,33 @@ fn a_lagging_feed_reports_the_cause_every_30_seconds() {
         "consumer", "lock", "pd", "region", "store", "store", "store", "backlog",
     ];
     assert_eq!(found, expected.map(|cause| [cause; 3]));
+}
+
+#[test]
+fn a_feed_whose_streams_end_during_each_scan_says_what_to_change() {
+    calm(&[]).run(async |sim| {
+        let (_, client) = Observer::connect(&sim, None).await?;
+        let start = client.current_timestamp().await?;
+        let tikv = sim.cluster();
+        (0..100).for_each(|index| tikv.put(format!("a{index}"), "1"));
+        tikv.change_data().set_scan_pace(10, SECOND);
+        let mut feed = client.watch("a".."b").after(start).await?;
+        let limit_age = async {
+            loop {
+                sim.sleep(3 * SECOND).await;
+                tikv.change_data().break_calls();
+            }
+        };
+        let failed = sim.within(60 * MINUTE, next_error(&mut feed));
+        let error = match select(pin!(failed), pin!(limit_age)).await {
+            Either::Left((error, _)) => error.expect("the feed returns an error"),
+            Either::Right(((), _)) => unreachable!(),
+        };
+        let advice = "raise the time limit of any proxy";
+        assert!(error.to_string().contains(advice), "{error}");
+
+        let now = client.current_timestamp().await?;
+        assert_eq!(changes_until(&mut feed, now).await?.len(), 100);
+        Ok(())
+    });
 }

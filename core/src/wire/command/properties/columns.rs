@@ -9,7 +9,7 @@ use bytes::Bytes;
 /// | column | value |
 /// |---|---|
 /// | `kind` | a [`RequestKind`](super::RequestKind): whether it reads, and may be repeated |
-/// | `locks` | a [`Locks`](super::Locks) |
+/// | `locks` | a [`LockEffect`](super::LockEffect) |
 /// | `overdue` | a [`WhenOverdue`](super::WhenOverdue) |
 /// | `streamed` | whether it has a stream of responses |
 /// | `keys` | a [`Keys`](super::Keys) |
@@ -56,10 +56,10 @@ macro_rules! properties {
             }
 
             #[inline]
-            pub(super) fn locks(&self) -> Locks {
+            pub(super) fn locks(&self) -> LockEffect {
                 match self {
-                    $( Command::$variant(_) => Locks::$locks, )*
-                    $( Command::$pd_variant(_) )|* => Locks::Untouched,
+                    $( Command::$variant(_) => LockEffect::$locks, )*
+                    $( Command::$pd_variant(_) )|* => LockEffect::Untouched,
                 }
             }
 

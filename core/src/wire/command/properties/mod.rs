@@ -39,7 +39,7 @@ impl RequestKind {
 
 /// The effect of a request on the locks of transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Locks {
+enum LockEffect {
     Untouched,
     /// It writes locks, and fails at those of others.
     Takes,
@@ -139,13 +139,13 @@ impl Command {
     /// Whether the request may leave locks.
     #[inline]
     pub(crate) fn takes_locks(&self) -> bool {
-        matches!(self.locks(), Locks::Takes | Locks::WaitsFor)
+        matches!(self.locks(), LockEffect::Takes | LockEffect::WaitsFor)
     }
 
     /// Whether the request keeps alive, checks or removes locks that exist.
     #[inline]
     pub(crate) fn maintains_locks(&self) -> bool {
-        self.locks() == Locks::Maintains
+        self.locks() == LockEffect::Maintains
     }
 
     /// Whether the request is exempt from limits of requests in flight: it waits for a lock, or
@@ -153,7 +153,7 @@ impl Command {
     /// holders, and deadlocks would go undetected.
     #[inline]
     pub(crate) fn ignores_limit(&self) -> bool {
-        matches!(self.locks(), Locks::WaitsFor | Locks::Maintains)
+        matches!(self.locks(), LockEffect::WaitsFor | LockEffect::Maintains)
     }
 
     /// The stored keys of a request. A range is represented by its lower bound, which is the end

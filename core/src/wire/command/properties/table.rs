@@ -9,7 +9,7 @@ use super::MaxTs::{Exact, Raises, Reads, Unchanged};
 use super::RequestKind::{Get, Scan, Write, WriteOnce};
 use super::columns::{RowsField, properties};
 use super::error_field::ErrorField;
-use super::{Hazard, Keys, Locks, MaxTs, RequestKind, ServedBy, WhenOverdue, newest_of};
+use super::{Hazard, Keys, LockEffect, MaxTs, RequestKind, ServedBy, WhenOverdue, newest_of};
 use crate::base::Feature;
 use crate::wire::command::{Command, Response};
 

@@ -35,6 +35,10 @@ const HAZARDS: [Hazard; 8] = [
 
 /// A message with a value in every field. With `has_flags`, each flag is set, and each mutation is
 /// a shared lock.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "no rule reads fields of other kinds"
+)]
 fn filled(of: &MessageDescriptor, has_flags: bool, depth: u64) -> DynamicMessage {
     let mut message = DynamicMessage::new(of.clone());
     for field in of.fields() {

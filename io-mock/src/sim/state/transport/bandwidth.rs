@@ -8,11 +8,19 @@ use std::time::Duration;
 
 use tikv_core::driver::Instant;
 
-use super::network::Direction;
 use crate::sim::client_id::ClientId;
 
 /// The size of the largest frame that takes no time.
 const PACKET_BYTES: usize = 512;
+
+/// The direction of a frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Direction {
+    /// From the client.
+    ToServer,
+    /// To the client.
+    ToClient,
+}
 
 #[derive(Default)]
 pub(crate) struct Bandwidth {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use tikv_core::driver::Instant;
 
 use super::bandwidth::Bandwidth;
+pub(crate) use super::bandwidth::Direction;
 use crate::address_book::Node;
 use crate::sim::client_id::ClientId;
 use crate::sim::config::{Latency, SimConfig};
@@ -54,15 +55,6 @@ pub(crate) enum StreamDelivery {
     Lost,
     /// The stream breaks, which both sides notice at this time.
     Breaks(Instant),
-}
-
-/// The direction of a frame.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Direction {
-    /// From the client.
-    ToServer,
-    /// To the client.
-    ToClient,
 }
 
 /// The zones of the nodes. All clients are in zone 0, and so is a node without an entry.
