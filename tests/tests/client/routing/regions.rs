@@ -1,7 +1,10 @@
 //! What a client finds out about regions, and how it keeps up with changes.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use tikv_core::wire::Command;
 use tikv_core::{KeyRange, Region};
 use tikv_proto::metapb;
 
@@ -360,4 +363,28 @@ fn the_error_for_a_region_without_a_majority_names_a_lost_store() {
         });
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn a_lookup_of_many_long_keys_has_small_requests() {
+    calm(&["k0100", "k0500"]).run(async |sim| {
+        let snapshot = sim.client().await?.snapshot().await?;
+        let largest = Arc::new(AtomicUsize::new(0));
+        let noted = largest.clone();
+        sim.cluster().on_request(move |it| {
+            if let Command::BatchScanRegions(scan) = it.message {
+                let bounds = scan
+                    .ranges
+                    .iter()
+                    .flat_map(|it| [&it.start_key, &it.end_key]);
+                noted.fetch_max(bounds.map(|bound| bound.len()).sum(), Ordering::Relaxed);
+            }
+            None
+        });
+        let keys = (0..1000).map(|row| format!("k{row:04}{}", "_".repeat(4000)));
+        assert_eq!(snapshot.batch_get(keys).await?.len(), 1000);
+        let largest = largest.load(Ordering::Relaxed);
+        assert!((100_000..300_000).contains(&largest), "{largest}");
+        Ok(())
+    });
 }

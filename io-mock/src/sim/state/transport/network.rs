@@ -494,7 +494,10 @@ impl Network {
             slow: self.slow.get(&node).copied(),
             paused_until: self.paused_until(node),
             distance: self.zones.distance_of(node),
-            rate: self.bandwidth.rate,
+            rate: self
+                .bandwidth
+                .rate
+                .filter(|_| matches!(node, Node::Store(_))),
         }
     }
 
