@@ -11,7 +11,7 @@
 //!
 //! A worker that is restarted in each round would take the claim as soon as it is free, and keep all
 //! others from finishing one. So there is a second claim for taking over a round, which a worker
-//! requests only after it has itself seen that round stall.
+//! requests only after it has looked three times, and no round has ended meanwhile.
 
 use std::time::Duration;
 

@@ -19,7 +19,9 @@ const CONCURRENCY: usize = 8;
 /// The state that a worker keeps from one interval to the next.
 pub(crate) struct WorkerState {
     /// The safe point of the last finished round, when this worker last saw an unfinished one.
-    collected_before: Option<Timestamp>,
+    collected: Timestamp,
+    /// The number of times that it has seen an unfinished round after that one.
+    unfinished_count: u32,
     round: RoundClaim,
     takeover: RoundClaim,
 }
@@ -27,10 +29,23 @@ pub(crate) struct WorkerState {
 impl Default for WorkerState {
     fn default() -> Self {
         WorkerState {
-            collected_before: None,
+            collected: Timestamp::default(),
+            unfinished_count: 0,
             round: RoundClaim::new(ROUND_KEY),
             takeover: RoundClaim::new(TAKEOVER_KEY),
         }
+    }
+}
+
+impl WorkerState {
+    /// Notes an unfinished round, and returns how often one was seen since a round last ended.
+    fn on_unfinished(&mut self, state: GcState) -> u32 {
+        if self.collected != state.gc_safe_point {
+            self.collected = state.gc_safe_point;
+            self.unfinished_count = 0;
+        }
+        self.unfinished_count = self.unfinished_count.saturating_add(1);
+        self.unfinished_count
     }
 }
 
@@ -60,7 +75,7 @@ pub(crate) async fn run_if_due(
         };
         if is_won(&advanced, target) && worker.round.take(gc, now).await {
             // If `collect` fails, the next call of this function continues the round.
-            worker.collected_before = Some(state.gc_safe_point);
+            worker.on_unfinished(state);
             return collect(gc, &mut worker.round, &ranges, advanced).await;
         }
         if !advanced.blocker.is_empty() {
@@ -74,16 +89,13 @@ pub(crate) async fn run_if_due(
     let Some(safe_point) = unfinished_round(state) else {
         return Ok(());
     };
-    let previous = worker.collected_before.replace(state.gc_safe_point);
-    let claim = if previous == Some(state.gc_safe_point) {
-        // No round has ended since the last time.
-        &mut worker.takeover
-    } else if is_behind {
-        // Behind a barrier, no later round may follow, and this worker may be restarted before it
-        // looks again.
-        &mut worker.round
-    } else {
-        return Ok(());
+    let claim = match worker.on_unfinished(state) {
+        // The round may be running. But behind a barrier, no later round may follow, and this
+        // worker may be restarted before it looks again.
+        1 if !is_behind => return Ok(()),
+        1 | 2 => &mut worker.round,
+        // Whoever takes that claim does not finish.
+        _ => &mut worker.takeover,
     };
     if claim.take(gc, now).await {
         let advanced = Advanced {

@@ -88,7 +88,7 @@ fn one_worker_finishes_an_abandoned_round_behind_a_barrier() {
 }
 
 #[test]
-fn a_slow_round_is_joined_by_one_more_in_each_interval() {
+fn a_slow_round_is_joined_by_few_others() {
     let bounds = Vec::from_iter(('b'..='z').map(|it| &*it.to_string().leak()));
     calm(&bounds).run(async |sim| {
         // A round takes 26 times as long.
@@ -98,14 +98,9 @@ fn a_slow_round_is_joined_by_one_more_in_each_interval() {
         sim.sleep(15 * MINUTE).await;
         let is_first =
             |it: &Command| matches!(it, Command::ScanLock(it) if it.start_key.is_empty());
-        assert_eq!(
-            requests
-                .take_at_stores()
-                .into_iter()
-                .filter(is_first)
-                .count(),
-            3
-        );
+        let rounds = requests.take_at_stores().into_iter().filter(is_first);
+        // One in each interval, and a takeover after two intervals.
+        assert_eq!(rounds.count(), 4);
         Ok(())
     });
 }
@@ -168,7 +163,7 @@ fn a_worker_that_is_restarted_in_each_round_does_not_keep_another_from_collectin
             sim.cluster().advance_time(HOUR);
             fail(&sim, "ScanLock", Failure::Delay(20 * SECOND));
             let mut _working = None;
-            for restart in 0..120 {
+            for restart in 0..180 {
                 let _crashing = client.gc().worker(MINUTE);
                 sim.sleep(10 * SECOND).await;
                 if restart == 20 {
