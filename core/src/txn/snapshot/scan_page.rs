@@ -240,7 +240,8 @@ impl SnapshotReader {
             ts: self.version,
             scope: ReadScope::ManyKeys,
         };
-        let (io, deadline) = (call.io(), call.deadline());
+        let io = call.io();
+        let deadline = call.deadline();
         let mut other_call = call.split();
         let resolver = &self.shared.resolver;
         let check_first = pin!(resolver.resolve(call, caller, awaited));

@@ -372,10 +372,15 @@ mod tests {
             });
             ended.err().map(|failure| failure.kind.rule().to_owned())
         };
-        for seed in [0, 1, 3] {
-            let found = rule(TransactionOptions::optimistic(), seed);
-            assert_eq!(found.as_deref(), Some("not serializable"), "seed {seed}");
+        // Not every run of snapshot isolation has an anomaly.
+        let mut rejected = 0;
+        for seed in 0..6 {
+            if let Some(found) = rule(TransactionOptions::optimistic(), seed) {
+                assert_eq!(found, "not serializable", "seed {seed}");
+                rejected += 1;
+            }
             assert_eq!(rule(TransactionOptions::serializable(), seed), None);
         }
+        assert!(rejected >= 3, "{rejected}");
     }
 }
