@@ -1,19 +1,18 @@
 //! Reads a page of a scan, and decides what happens at its locked rows. (client-go: `Scanner`)
 
-use std::collections::BTreeSet;
-use std::pin::pin;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{Either, select};
+use futures_util::{StreamExt, stream};
 use tikv_proto::kvrpcpb;
 
 use super::services::{FRESH_COMMIT_BACKOFF, LockRetry};
 use super::values::ValueRequest;
 use super::{EncounteredLocks, SnapshotReader, locks_of};
-use crate::base::{Key, KvPair, Result, Why, boxed};
+use crate::base::{Key, KvPair, Result, Timestamp, Why, boxed};
 use crate::call::Call;
-use crate::dispatch::{Page, RequestKind, ScanCursor, response_to, send_to};
+use crate::dispatch::{Page, RequestKind, ScanCursor, concurrency, response_to, send_to};
 use crate::driver::perform::OVERDUE_AFTER;
 use crate::routing::CachedRegion;
 use crate::task::until;
@@ -23,6 +22,8 @@ use crate::wire::{Command, Response};
 
 /// The maximum number of retries of a page because of its locks, with [`LockedRows::ReturnKeys`].
 const LOCK_CHECKS_MAX: u32 = 16;
+/// The maximum number of transactions whose locks in a page are checked concurrently.
+const LOCK_CHECK_CONCURRENCY: usize = 32;
 
 /// The handling of scanned rows that another transaction is committing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -217,21 +218,20 @@ impl SnapshotReader {
     /// [`LockedRows::WaitForFirst`].
     ///
     /// Most locks need no wait, and ending the page at one would transfer the later rows twice. So
-    /// all locks are checked together. That needs other stores, so a check that fails or takes long
-    /// counts as a wait. Its time runs from the end of the first row's check, which the caller
-    /// needs anyway. Otherwise each lock would end a page if all checks are slow.
+    /// the transactions of all locks are checked at once. That needs other stores, so a check that
+    /// fails or takes long counts as a wait. The time for the checks runs from the end of the first
+    /// row's, which the caller needs anyway.
     async fn first_blocked(
         &self,
-        call: &mut Call<'_>,
+        call: &Call<'_>,
         met: &mut EncounteredLocks,
         locked: &[LockedRow],
     ) -> Result<Option<usize>> {
         let first_row = locked.first().filter(|row| row.index == 0);
-        let awaited = first_row.map_or(Vec::new(), |row| row.locks.clone());
-        let is_other = |lock: &&TxnLock| awaited.iter().all(|it| it.txn != lock.txn);
-        let locks = locked.iter().flat_map(|row| &row.locks);
-        let others = Vec::from_iter(locks.filter(is_other).cloned());
-        let mut blocking = BTreeSet::from_iter(others.iter().map(|lock| lock.txn));
+        let awaited = first_row.and_then(|row| Some(row.locks.first()?.txn));
+        let transactions = by_transaction(locked);
+        let mut blocking = BTreeSet::from_iter(transactions.iter().map(|(txn, _)| *txn));
+        blocking.retain(|txn| Some(*txn) != awaited);
         if blocking.is_empty() {
             return Ok(None);
         }
@@ -240,28 +240,33 @@ impl SnapshotReader {
             ts: self.version,
             scope: ReadScope::ManyKeys,
         };
-        let io = call.io();
-        let deadline = call.deadline();
-        let mut other_call = call.split();
-        let resolver = &self.shared.resolver;
-        let check_first = pin!(resolver.resolve(call, caller, awaited));
-        let check_others = pin!(resolver.resolve(&mut other_call, caller, others));
-        let (first, others) = match select(check_first, check_others).await {
-            Either::Left((first, check_others)) => {
-                let first = first?;
-                let now = io.now();
-                let time_left = deadline.map_or(Duration::MAX, |end| end.since(now));
-                let end = Some(now + OVERDUE_AFTER.min(time_left / 4));
-                let others = until(io, end, Why::Response, check_others).await;
-                (first, others.and_then(|checked| checked))
-            }
-            Either::Right((others, check_first)) => (check_first.await?, others),
+        let check = |(txn, locks)| {
+            let mut call = call.split();
+            let resolver = &self.shared.resolver;
+            async move { (txn, resolver.resolve(&mut call, caller, locks).await) }
         };
-        self.record_resolution(met, first);
-        // The read of the row meets the same error, if the caller gets that far.
-        if let Ok(resolved) = others {
-            blocking.clone_from(&resolved.live);
-            self.record_resolution(met, resolved);
+        let checks = Vec::from_iter(transactions.into_iter().map(check));
+        let at_once = concurrency(call.config(), LOCK_CHECK_CONCURRENCY);
+        let mut checks = stream::iter(checks).buffer_unordered(at_once);
+        let end_of_checks = || {
+            let now = call.now();
+            let time_left = call.deadline().map_or(Duration::MAX, |end| end.since(now));
+            now + OVERDUE_AFTER.min(time_left / 4)
+        };
+
+        let mut end = awaited.is_none().then(end_of_checks);
+        while let Ok(Some((txn, checked))) =
+            until(call.io(), end, Why::Response, checks.next()).await
+        {
+            if Some(txn) == awaited {
+                self.record_resolution(met, checked?);
+                end = Some(end_of_checks());
+            } else if let Ok(resolved) = checked {
+                if resolved.live.is_empty() {
+                    blocking.remove(&txn);
+                }
+                self.record_resolution(met, resolved);
+            }
         }
 
         let is_blocking = |lock: &TxnLock| blocking.contains(&lock.txn);
@@ -319,6 +324,20 @@ struct LockedRow {
     index: usize,
     key: Key,
     locks: Vec<TxnLock>,
+}
+
+/// The locks of each transaction, in the order of the first row that it has locked.
+fn by_transaction(locked: &[LockedRow]) -> Vec<(Timestamp, Vec<TxnLock>)> {
+    let mut indexes = BTreeMap::new();
+    let mut transactions = Vec::new();
+    for lock in locked.iter().flat_map(|row| &row.locks) {
+        let index = *indexes.entry(lock.txn).or_insert_with(|| {
+            transactions.push((lock.txn, Vec::new()));
+            transactions.len() - 1
+        });
+        transactions[index].1.push(lock.clone());
+    }
+    transactions
 }
 
 /// The rows of a page, and those among them that are locked.

@@ -167,3 +167,20 @@ fn slow_checks_of_locks_do_not_cost_a_page_for_each_lock() {
         });
     }
 }
+
+#[test]
+fn one_slow_check_ends_a_page_only_at_its_own_lock() {
+    calm(&[]).run(async |sim| {
+        let client = with_old(&sim, &KEYS).await?;
+        for key in &KEYS[1..] {
+            sim.cluster().leave_lock(*key, Duration::ZERO);
+        }
+        sim.sleep(SECOND).await;
+        fail_for_key(&sim, "CheckTxnStatus", "h", Failure::Delay(3 * SECOND));
+        let requests = Requests::record(&sim);
+        let mut scan = client.snapshot().await?.scan(..);
+        assert_eq!(take(&mut scan, KEYS.len()).await?, KEYS.concat());
+        assert_eq!(requests.count("Scan"), 2);
+        Ok(())
+    });
+}
