@@ -5,9 +5,9 @@
 //! the time into PD's metadata, and the others run none until that is an interval old.
 //!
 //! The claim only saves work. Concurrent rounds are safe, so a worker that can't reach the claim
-//! runs its round anyway. A worker whose round has failed retries without a new claim, since the
-//! fault may be its own, and another worker may succeed. For the same reason, a slow round does not
-//! renew its claim.
+//! runs its round anyway. A worker whose last round has failed writes no claim, since the fault may
+//! be its own, and another worker may succeed. For the same reason, a slow round does not renew its
+//! claim.
 //!
 //! A worker that is restarted in each round would take the claim as soon as it is free, and keep all
 //! others from finishing one. So there is a second claim for taking over a round, which a worker
@@ -35,8 +35,6 @@ pub(super) struct RoundClaim {
     key: &'static str,
     /// The last value that this worker has written.
     own: Timestamp,
-    /// Whether its last round has failed, and no other worker has been seen since.
-    has_failed: bool,
 }
 
 impl RoundClaim {
@@ -44,19 +42,18 @@ impl RoundClaim {
         RoundClaim {
             key,
             own: Timestamp::default(),
-            has_failed: false,
         }
     }
 
     /// Returns whether this worker may run a round. `now` is a timestamp that only it has.
-    pub(super) async fn take(&mut self, gc: &Collector, now: Timestamp) -> bool {
+    /// `has_failed` is set if its last round has failed.
+    pub(super) async fn take(&mut self, gc: &Collector, now: Timestamp, has_failed: bool) -> bool {
         let key = full_key(gc, self.key);
         let last = read(gc, &key).await;
         if last.is_ok_and(|last| !self.is_free(last, now)) {
-            self.has_failed = false;
             return false;
         }
-        if self.has_failed {
+        if has_failed {
             return true;
         }
         // Other workers may have read the same value. Only the first of them replaces that one.
@@ -67,11 +64,6 @@ impl RoundClaim {
             self.own = now;
         }
         !is_lost
-    }
-
-    /// Notes the end of a round that [`take`](Self::take) has permitted.
-    pub(super) fn on_round_ended(&mut self, has_failed: bool) {
-        self.has_failed = has_failed;
     }
 
     /// Whether no other worker holds a claim with this value. It is `now` if the response to a

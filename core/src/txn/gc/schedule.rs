@@ -22,6 +22,8 @@ pub(crate) struct WorkerState {
     collected: Timestamp,
     /// The number of times that it has seen an unfinished round after that one.
     unfinished_count: u32,
+    /// Whether its own last round has failed.
+    has_failed: bool,
     round: RoundClaim,
     takeover: RoundClaim,
 }
@@ -31,6 +33,7 @@ impl Default for WorkerState {
         WorkerState {
             collected: Timestamp::default(),
             unfinished_count: 0,
+            has_failed: false,
             round: RoundClaim::new(ROUND_KEY),
             takeover: RoundClaim::new(TAKEOVER_KEY),
         }
@@ -73,10 +76,10 @@ pub(crate) async fn run_if_due(
             Err(Error::Pd { .. }) if gc.state().await?.txn_safe_point > target => return Ok(()),
             advanced => advanced?,
         };
-        if is_won(&advanced, target) && worker.round.take(gc, now).await {
+        if is_won(&advanced, target) && worker.round.take(gc, now, worker.has_failed).await {
             // If `collect` fails, the next call of this function continues the round.
             worker.on_unfinished(state);
-            return collect(gc, &mut worker.round, &ranges, advanced).await;
+            return collect(gc, worker, &ranges, advanced).await;
         }
         if !advanced.blocker.is_empty() {
             gc.handle.driver.report(&Event::GcBlocked {
@@ -97,28 +100,28 @@ pub(crate) async fn run_if_due(
         // Whoever takes that claim does not finish.
         _ => &mut worker.takeover,
     };
-    if claim.take(gc, now).await {
+    if claim.take(gc, now, worker.has_failed).await {
         let advanced = Advanced {
             new: safe_point,
             ..Advanced::default()
         };
         let ranges = gc.ranges().await?;
-        collect(gc, claim, &ranges, advanced).await?;
+        collect(gc, worker, &ranges, advanced).await?;
     }
     Ok(())
 }
 
-/// Runs a round that the claim has permitted.
+/// Runs a round that a claim has permitted.
 async fn collect(
     gc: &Collector,
-    claim: &mut RoundClaim,
+    worker: &mut WorkerState,
     ranges: &[KeyRange],
     advanced: Advanced,
 ) -> Result<()> {
     let round = gc
         .collect(ranges, advanced, CONCURRENCY, Box::new(|_| ()))
         .await;
-    claim.on_round_ended(round.is_err());
+    worker.has_failed = round.is_err();
     round.map(drop)
 }
 

@@ -175,3 +175,23 @@ fn a_worker_that_is_restarted_in_each_round_does_not_keep_another_from_collectin
         });
     }
 }
+
+#[test]
+fn workers_that_fail_do_not_pass_the_claims_between_them() {
+    calm(&[]).run(async |sim| {
+        let cut_off = sim.client().await?;
+        cut_off.get("a").await?;
+        (1..=3).for_each(|store| sim.partition_from_clients(store, 10 * HOUR));
+        sim.sleep(2 * MINUTE).await;
+        let mut failing = Vec::new();
+        for _ in 0..3 {
+            failing.push(cut_off.gc().worker(MINUTE));
+            sim.sleep(170 * SECOND).await;
+        }
+
+        let _working = sim.client().await?.gc().worker(MINUTE);
+        sim.sleep(45 * MINUTE).await;
+        assert!(!collected(&sim).is_zero());
+        Ok(())
+    });
+}
