@@ -5,8 +5,8 @@ use std::mem::take;
 use std::time::Duration;
 
 use futures_util::future::{LocalBoxFuture, Shared};
-use tikv::Error;
 use tikv::error::Escaped;
+use tikv::{Error, KeyRange};
 use tokio::time::{Instant, sleep};
 
 use crate::background::warn;
@@ -17,6 +17,11 @@ use crate::copy::tally::NoConsent;
 use crate::failure::{AfterUndetermined, Failure, cause, is_temporary, is_undetermined};
 use crate::key::word;
 use crate::steps::{Done, StepRunner};
+
+/// A smaller row passes a link soon, even beside abandoned writes.
+const LARGE_ROW_BYTES: usize = 64 << 10;
+/// The number of timeouts for the first large row after a timeout.
+const LARGE_ROW_TIMEOUTS: u32 = 8;
 
 /// The handling of a key that was missing, but exists when it is written.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -103,11 +108,10 @@ impl<'a> Writer<'a> {
         let mut may_exist = is_raw && self.existing != Existing::Replace;
         let mut first_conflict = None;
         let write = async |part: &[Difference], timeout: Option<Duration>| {
-            let started = Instant::now();
-            if let Some(timeout) = timeout {
-                _ = tokio::time::timeout(timeout / 2, self.second_client.clone()).await;
-            }
-            let timeout = timeout.map_or(self.timeout, |it| it.saturating_sub(started.elapsed()));
+            let timeout = match (timeout, part) {
+                (Some(timeout), [row]) => self.prepare_test(row, timeout).await,
+                _ => self.timeout,
+            };
             let result = self.repeat(part, timeout, was_undetermined).await?;
             let bytes = part.iter().map(Difference::size).sum();
             Ok::<_, Failure>(Done { result, bytes })
@@ -142,6 +146,25 @@ impl<'a> Writer<'a> {
         }
         self.unconfirmed.update(|count| count - 1);
         Ok(())
+    }
+
+    /// Prepares the write of one row after a timeout, and returns the time for it.
+    ///
+    /// The abandoned writes still take most of the link, so a large row is no test of the store.
+    /// A tiny read tests it instead, and the row gets the time that all those writes may need.
+    async fn prepare_test(&self, row: &Difference, timeout: Duration) -> Duration {
+        let started = Instant::now();
+        _ = tokio::time::timeout(timeout / 2, self.second_client.clone()).await;
+        if row.size() >= LARGE_ROW_BYTES {
+            // The row itself may have the lock of an abandoned write.
+            let after = row.key().next();
+            let end = after.next();
+            let read = self.client().is_empty(KeyRange::new(after, Some(end)));
+            if let Ok(Ok(_)) = tokio::time::timeout_at(started + timeout * 3 / 4, read).await {
+                return self.timeout.saturating_mul(LARGE_ROW_TIMEOUTS);
+            }
+        }
+        timeout.saturating_sub(started.elapsed())
     }
 
     /// Writes until that succeeds or the time is over. Writing the same rows twice does no harm.

@@ -403,6 +403,23 @@ async fn an_export_continues_if_small_reads_wait_behind_abandoned_pages() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_import_continues_if_a_large_row_shares_the_link_with_abandoned_writes() {
+    let condition = Condition {
+        bytes_per_second: FAST.bytes_per_second,
+        ..HUGE_VALUES
+    };
+    let site = SlowSite::start(Work::Import, condition, TIMEOUT).await;
+    let first = OnceLock::new();
+    site.served.cluster().on_request(move |it| {
+        (it.command == "Prewrite").then(|| {
+            let busy_until = *first.get_or_init(Instant::now) + 3 * TIMEOUT;
+            tikv_mock::Failure::Delay(busy_until - Instant::now())
+        })
+    });
+    site.run(Work::Import).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_store_that_gets_no_request_causes_no_advice_about_the_timeout() {
     let site = SlowSite::start(Work::Scan, FAST, TIMEOUT).await;
     let silent = network::Link::default().set_up(secs(3600));
