@@ -117,6 +117,12 @@ fn has_ended_at_store(error: &tikv::Error, matches: fn(&TransportError) -> bool)
 /// Whether the time has ended during a request to a store, so that fewer bytes might have arrived.
 pub(crate) fn may_be_too_large(error: &tikv::Error) -> bool {
     use TransportError::{Broken, Deadline, Status};
+    // A commit is undetermined only if a store may have its request, whatever it waited for last.
+    if let tikv::Error::Undetermined(commit) = error
+        && matches!(commit.cause, tikv::Error::DeadlineExceeded(_))
+    {
+        return true;
+    }
     // A request also waits unsent, behind others that fill the link.
     has_ended_at_store(error, |it| {
         matches!(it, Deadline { .. } | Broken { .. } | Status { .. })

@@ -266,8 +266,9 @@ pub(crate) struct Done<T> {
 
 #[cfg(test)]
 mod tests {
+    use tikv::Timestamp;
     use tikv::driver::Why;
-    use tikv::error::DeadlineExceeded;
+    use tikv::error::{DeadlineExceeded, Undetermined};
 
     use super::*;
 
@@ -312,7 +313,15 @@ mod tests {
     #[test]
     fn only_a_timeout_of_a_step_that_can_shrink_leads_to_one_row() {
         let exceeded = |why| Error::DeadlineExceeded(Box::new(DeadlineExceeded::new(why, 1, None)));
+        let at = Timestamp::default();
+        let lost = Undetermined::new(at, at, exceeded(Why::QueuedReads));
         for (error, is_smallest, may_have_locks, expected) in [
+            (
+                Error::Undetermined(Box::new(lost)),
+                false,
+                false,
+                Reaction::TryOneRow,
+            ),
             (exceeded(Why::Response), false, false, Reaction::TryOneRow),
             (exceeded(Why::Response), false, true, Reaction::TryOneRow),
             (exceeded(Why::Response), true, true, Reaction::FailAll),
