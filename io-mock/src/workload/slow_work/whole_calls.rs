@@ -66,6 +66,9 @@ pub(super) async fn run(sim: &Sim, rng: &mut SimRng) -> CheckResult {
     // A batch get also sends the keys.
     let bytes = world.bytes() + world.rows * world.key_bytes;
     let name = format!("{call:?}");
+    // A batch scan reads its two ranges at once, so its smallest part has two rows.
+    let part_rows = if call == RawBatchScan { 2 } else { 1 };
+    let is_part_small = part_rows * (world.key_bytes + world.value_bytes) <= world.capacity / 2;
     let found = if world.limit == Limit::CallTimeout {
         let with_longer_timeouts = async {
             let mut timeout = world.time;
@@ -78,7 +81,7 @@ pub(super) async fn run(sim: &Sim, rng: &mut SimRng) -> CheckResult {
             }
         };
         world.judge(sim, &name, bytes, with_longer_timeouts).await?
-    } else if world.regions == 1 && bytes < CAPACITIES_MAX * world.capacity {
+    } else if world.regions == 1 && is_part_small && bytes < CAPACITIES_MAX * world.capacity {
         let once = async { Ok(read(&reader, call, &keys, None).await?) };
         world.judge(sim, &name, bytes, once).await?
     } else {
