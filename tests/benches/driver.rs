@@ -8,8 +8,9 @@
 //! earlier releases. Under `cargo bench`, the feature is always on.
 //!
 //! This process is the server. It runs itself again as the client, under valgrind's callgrind: 64
-//! callers share one thread, and no two use the same key at a time. A figure is the mean of 3,200
-//! calls after a warm-up. The profiles stay beside the program, for `callgrind_annotate`.
+//! callers share one thread, and no two use the same key at a time. A run gives the mean of 3,200
+//! calls after a warm-up, and a figure is the least of one or more runs. The profile of the last
+//! run stays beside the program, for `callgrind_annotate`.
 
 #![allow(unexpected_cfgs, reason = "only `.ci/measure` sets them")]
 
@@ -35,6 +36,11 @@ const VALUE: &[u8] = &[7; 100];
 const SCAN_ROWS: u64 = 50;
 const WARM_UP_CALLS: u64 = 10 * CALLERS;
 const CALLS: u64 = 50 * CALLERS;
+/// A case is run again until its means add up to this many instructions.
+///
+/// The state of glibc's heap differs between processes, and can add about 200 instructions to each
+/// call of a run. That is 2 % of a `get`, so the cheapest calls need the most runs.
+const INSTRUCTION_BUDGET: u64 = 100_000;
 
 fn main() -> ExitCode {
     let args = Vec::from_iter(std::env::args().skip(1));
@@ -69,8 +75,8 @@ fn report(args: &[&str]) -> Result {
         let cluster = runtime.block_on(GrpcCluster::builder().start())?;
         let pd = cluster.pd_address().to_string();
         runtime.block_on(load(&pd))?;
-        if count_instructions(&pd, case, "")? && cfg!(not(without_reuse_handles)) {
-            count_instructions(&pd, case, REUSE_HANDLES)?;
+        if report_case(&pd, case, "")? && cfg!(not(without_reuse_handles)) {
+            report_case(&pd, case, REUSE_HANDLES)?;
         }
         runtime.block_on(cluster.stop());
     }
@@ -87,8 +93,26 @@ async fn load(pd: &str) -> Result {
     Ok(())
 }
 
-/// Runs the client, and prints the instructions of a call. Returns whether it has metrics.
-fn count_instructions(pd: &str, case: &str, option: &str) -> Result<bool> {
+/// Prints the instructions of a call. Returns whether the client has metrics.
+fn report_case(pd: &str, case: &str, option: &str) -> Result<bool> {
+    let (mut least, has_metrics) = count_instructions(pd, case, option)?;
+    let mut spent = least;
+    while spent < INSTRUCTION_BUDGET {
+        let (mean, _) = count_instructions(pd, case, option)?;
+        least = least.min(mean);
+        spent += mean;
+    }
+    let configuration = match option {
+        REUSE_HANDLES => " with metrics and reuse_handles",
+        _ if has_metrics => " with metrics",
+        _ => "",
+    };
+    println!("driver\t{case}{configuration}\t{least}");
+    Ok(has_metrics)
+}
+
+/// Runs the client once. Returns the mean instructions of a call, and whether it has metrics.
+fn count_instructions(pd: &str, case: &str, option: &str) -> Result<(u64, bool)> {
     let program = std::env::current_exe()?;
     let profile = program.with_extension(format!("{case}{option}.callgrind"));
     let output = Command::new("valgrind")
@@ -105,14 +129,11 @@ fn count_instructions(pd: &str, case: &str, option: &str) -> Result<bool> {
     let profile = std::fs::read_to_string(profile)?;
     let total = profile.lines().find_map(|it| it.strip_prefix("totals: "));
     let total: u64 = total.ok_or("the profile has no total")?.parse()?;
+    if total < CALLS {
+        return Err(format!("{case}: callgrind has not counted the calls").into());
+    }
     let has_metrics = String::from_utf8(output.stdout)?.contains("calls_total");
-    let configuration = match option {
-        REUSE_HANDLES => " with metrics and reuse_handles",
-        _ if has_metrics => " with metrics",
-        _ => "",
-    };
-    println!("driver\t{case}{configuration}\t{}", total / CALLS);
-    Ok(has_metrics)
+    Ok((total / CALLS, has_metrics))
 }
 
 /// Callgrind counts the instructions inside this function, which it finds by its name.
