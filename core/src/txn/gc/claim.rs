@@ -5,9 +5,9 @@
 //! the time into PD's metadata, and the others run none until that is an interval old.
 //!
 //! The claim only saves work. Concurrent rounds are safe, so a worker that can't reach the claim
-//! runs its round anyway. A worker whose last round has failed writes no claim, since the fault may
-//! be its own, and another worker may succeed. For the same reason, a slow round does not renew its
-//! claim.
+//! runs its round anyway. A worker whose rounds fail writes no claim for an hour, since the fault
+//! may be its own, and another worker may succeed. For the same reason, a slow round does not renew
+//! its claim.
 //!
 //! A worker that is restarted in each round would take the claim as soon as it is free, and keep all
 //! others from finishing one. So there is a second claim for taking over a round, which a worker
@@ -46,14 +46,14 @@ impl RoundClaim {
     }
 
     /// Returns whether this worker may run a round. `now` is a timestamp that only it has.
-    /// `has_failed` is set if its last round has failed.
-    pub(super) async fn take(&mut self, gc: &Collector, now: Timestamp, has_failed: bool) -> bool {
+    /// A worker that `is_failing` writes no claim.
+    pub(super) async fn take(&mut self, gc: &Collector, now: Timestamp, is_failing: bool) -> bool {
         let key = full_key(gc, self.key);
         let last = read(gc, &key).await;
         if last.is_ok_and(|last| !self.is_free(last, now)) {
             return false;
         }
-        if has_failed {
+        if is_failing {
             return true;
         }
         // Other workers may have read the same value. Only the first of them replaces that one.

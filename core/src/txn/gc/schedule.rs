@@ -15,6 +15,9 @@ use crate::txn::timestamps::before;
 
 /// The number of parts of the key space that are scanned for locks concurrently.
 const CONCURRENCY: usize = 8;
+/// The time for which a worker whose rounds fail writes no claim. Without a limit, a fault of the
+/// cluster would leave all workers failing, and each would repeat the round every minute.
+const FAILING_TIME_MAX: Duration = Duration::from_secs(3600);
 
 /// The state that a worker keeps from one interval to the next.
 pub(crate) struct WorkerState {
@@ -22,8 +25,8 @@ pub(crate) struct WorkerState {
     collected: Timestamp,
     /// The number of times that it has seen an unfinished round after that one.
     unfinished_count: u32,
-    /// Whether its own last round has failed.
-    has_failed: bool,
+    /// The start of the first of its rounds that have failed in a row.
+    failing_since: Option<Timestamp>,
     round: RoundClaim,
     takeover: RoundClaim,
 }
@@ -33,7 +36,7 @@ impl Default for WorkerState {
         WorkerState {
             collected: Timestamp::default(),
             unfinished_count: 0,
-            has_failed: false,
+            failing_since: None,
             round: RoundClaim::new(ROUND_KEY),
             takeover: RoundClaim::new(TAKEOVER_KEY),
         }
@@ -41,6 +44,21 @@ impl Default for WorkerState {
 }
 
 impl WorkerState {
+    /// Whether its last round has failed, unless its rounds have failed for too long.
+    fn is_failing(&self, now: Timestamp) -> bool {
+        let failing_time = self.failing_since.and_then(|since| age(since, now));
+        failing_time.is_some_and(|time| time < FAILING_TIME_MAX)
+    }
+
+    /// Notes the end of a round that has begun at `began`.
+    fn on_round_ended(&mut self, began: Timestamp, is_ok: bool) {
+        if is_ok {
+            self.failing_since = None;
+        } else if !self.is_failing(began) {
+            self.failing_since = Some(began);
+        }
+    }
+
     /// Notes an unfinished round, and returns how often one was seen since a round last ended.
     fn on_unfinished(&mut self, state: GcState) -> u32 {
         if self.collected != state.gc_safe_point {
@@ -68,6 +86,7 @@ pub(crate) async fn run_if_due(
         age: age(state.gc_safe_point, now),
     });
 
+    let is_failing = worker.is_failing(now);
     let is_behind = is_due(state.txn_safe_point, target);
     if is_behind {
         let ranges = gc.ranges().await?;
@@ -76,10 +95,10 @@ pub(crate) async fn run_if_due(
             Err(Error::Pd { .. }) if gc.state().await?.txn_safe_point > target => return Ok(()),
             advanced => advanced?,
         };
-        if is_won(&advanced, target) && worker.round.take(gc, now, worker.has_failed).await {
+        if is_won(&advanced, target) && worker.round.take(gc, now, is_failing).await {
             // If `collect` fails, the next call of this function continues the round.
             worker.on_unfinished(state);
-            return collect(gc, worker, &ranges, advanced).await;
+            return collect(gc, worker, now, &ranges, advanced).await;
         }
         if !advanced.blocker.is_empty() {
             gc.handle.driver.report(&Event::GcBlocked {
@@ -100,13 +119,13 @@ pub(crate) async fn run_if_due(
         // Whoever takes that claim does not finish.
         _ => &mut worker.takeover,
     };
-    if claim.take(gc, now, worker.has_failed).await {
+    if claim.take(gc, now, is_failing).await {
         let advanced = Advanced {
             new: safe_point,
             ..Advanced::default()
         };
         let ranges = gc.ranges().await?;
-        collect(gc, worker, &ranges, advanced).await?;
+        collect(gc, worker, now, &ranges, advanced).await?;
     }
     Ok(())
 }
@@ -115,20 +134,21 @@ pub(crate) async fn run_if_due(
 async fn collect(
     gc: &Collector,
     worker: &mut WorkerState,
+    now: Timestamp,
     ranges: &[KeyRange],
     advanced: Advanced,
 ) -> Result<()> {
     let round = gc
         .collect(ranges, advanced, CONCURRENCY, Box::new(|_| ()))
         .await;
-    worker.has_failed = round.is_err();
+    worker.on_round_ended(now, round.is_ok());
     round.map(drop)
 }
 
-/// The age of a safe point; `None` if it was never set.
-fn age(safe_point: Timestamp, now: Timestamp) -> Option<Duration> {
-    let age_ms = now.physical_ms().saturating_sub(safe_point.physical_ms());
-    (!safe_point.is_zero()).then(|| Duration::from_millis(age_ms))
+/// The age of a timestamp; `None` for zero, as for a safe point that was never set.
+fn age(ts: Timestamp, now: Timestamp) -> Option<Duration> {
+    let age_ms = now.physical_ms().saturating_sub(ts.physical_ms());
+    (!ts.is_zero()).then(|| Duration::from_millis(age_ms))
 }
 
 /// Whether this process has moved the safe point, and not another one just before. The response to
@@ -169,6 +189,21 @@ mod tests {
                 blocker: String::new(),
             };
             assert_eq!(is_won(&advanced, minutes(target)), expected, "{advanced:?}");
+        }
+    }
+
+    #[test]
+    fn a_worker_counts_as_failing_for_an_hour_from_its_first_failure() {
+        let mut worker = WorkerState::default();
+        for (minute, was_failing, is_ok) in [
+            (10, false, false),
+            (69, true, false),
+            (70, false, false),
+            (71, true, true),
+            (72, false, true),
+        ] {
+            assert_eq!(worker.is_failing(minutes(minute)), was_failing, "{minute}");
+            worker.on_round_ended(minutes(minute), is_ok);
         }
     }
 

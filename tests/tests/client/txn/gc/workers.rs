@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use tikv_core::wire::Command;
+use tikv_core::wire::{Command, Response};
 use tikv_core::{Barrier, GcWorker, Result, Timestamp, TransactionClient};
 use tikv_mock::Failure;
 use tikv_mock::sim::Sim;
+use tikv_proto::kvrpcpb;
 
-use crate::{Requests, SECOND, calm, fail};
+use crate::{Requests, SECOND, calm, clear_rules, fail};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -191,6 +192,41 @@ fn workers_that_fail_do_not_pass_the_claims_between_them() {
 
         let _working = sim.client().await?.gc().worker(MINUTE);
         sim.sleep(45 * MINUTE).await;
+        assert!(!collected(&sim).is_zero());
+        Ok(())
+    });
+}
+
+#[test]
+fn few_workers_repeat_a_round_that_fails_for_hours() {
+    let run = calm(&[]).configure(|config| config.call_deadline_after_faults = 10 * HOUR);
+    run.run(async |sim| {
+        let error = kvrpcpb::KeyError {
+            abort: "corruption".into(),
+            ..Default::default()
+        };
+        let response = Response::ScanLock(kvrpcpb::ScanLockResponse {
+            error: Some(Box::new(error)),
+            ..Default::default()
+        });
+        fail(&sim, "ScanLock", Failure::Reply(Box::new(response)));
+        let gc = sim.client().await?.gc();
+        let mut workers = Vec::new();
+        for _ in 0..WORKERS {
+            workers.push(gc.worker(MINUTE));
+            sim.sleep(10 * MINUTE / WORKERS).await;
+        }
+        // By then, a round of each worker could have failed.
+        sim.sleep(4 * HOUR).await;
+
+        let requests = Requests::record(&sim);
+        sim.sleep(30 * MINUTE).await;
+        // A single worker repeats its round once a minute.
+        let rounds = requests.count("ScanLock");
+        assert!((1..=60).contains(&rounds), "{rounds}");
+
+        clear_rules(&sim);
+        sim.sleep(15 * MINUTE).await;
         assert!(!collected(&sim).is_zero());
         Ok(())
     });
