@@ -29,7 +29,7 @@ pub(super) const PAGE: usize = 128;
 /// The most ranges per request (client-go: `16 * defaultRegionsPerBatch`).
 const RANGES_PER_SCAN: usize = 2048;
 /// The most bytes of their bounds. PD has a short timeout, in which a request must pass a slow link.
-const RANGE_BYTES_PER_SCAN: usize = 256 << 10;
+const RANGE_BYTES_PER_SCAN: usize = 64 << 10;
 /// The most loads that continue after their last waiter has left.
 const UNATTENDED_LOADS_MAX: usize = 32;
 /// The most concurrent reloads of regions that are still usable.
@@ -626,7 +626,10 @@ impl RegionLoader {
         boxed(async move {
             let mut loaded = Vec::new();
             let mut reached = Key::EMPTY;
-            for chunk in ranges.chunks(ranges_per_scan(&ranges)) {
+            let mut rest = &ranges[..];
+            while !rest.is_empty() {
+                let (chunk, later) = rest.split_at(ranges_per_scan(rest));
+                rest = later;
                 let mut unloaded = remaining(chunk, Some(&reached));
                 while !unloaded.is_empty() {
                     let page = self.load_page(call, &unloaded, PAGE).await?;
@@ -731,11 +734,19 @@ fn note_lookup(call: &Call<'_>, operation: &'static str, began: Instant, is_ok: 
     });
 }
 
-/// The number of these ranges that one request to PD may have.
+/// The number of the first ranges that one request to PD may have. The range that crosses the limit
+/// of bytes stays in, so that each request has one.
 fn ranges_per_scan(ranges: &[KeyRange]) -> usize {
-    let bytes = |range: &KeyRange| range.start().len() + range.end().map_or(0, |end| end.len());
-    let longest = ranges.iter().map(bytes).max().unwrap_or(0);
-    (RANGE_BYTES_PER_SCAN / longest.max(1)).clamp(1, RANGES_PER_SCAN)
+    let mut count = 0;
+    let mut bytes = 0;
+    for range in ranges.iter().take(RANGES_PER_SCAN) {
+        count += 1;
+        bytes += range.start().len() + range.end().map_or(0, |end| end.len());
+        if bytes >= RANGE_BYTES_PER_SCAN {
+            break;
+        }
+    }
+    count
 }
 
 /// Counts a response of PD that is older than the cache. `buckets` is the bucket version in the

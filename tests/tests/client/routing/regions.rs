@@ -384,7 +384,25 @@ fn a_lookup_of_many_long_keys_has_small_requests() {
         let keys = (0..1000).map(|row| format!("k{row:04}{}", "_".repeat(4000)));
         assert_eq!(snapshot.batch_get(keys).await?.len(), 1000);
         let largest = largest.load(Ordering::Relaxed);
-        assert!((100_000..300_000).contains(&largest), "{largest}");
+        assert!((50_000..90_000).contains(&largest), "{largest}");
+        Ok(())
+    });
+}
+
+#[test]
+fn one_long_key_does_not_shrink_the_lookups_of_short_ones() {
+    let bounds = Vec::from_iter((1..100).map(|row| &*format!("k{row:02}").leak()));
+    calm(&bounds).run(async |sim| {
+        let mut lookups = Vec::new();
+        for last_key_bytes in [1, 4000] {
+            let snapshot = sim.client().await?.snapshot().await?;
+            let requests = Requests::record(&sim);
+            let short_keys = (0..100).map(|row| format!("k{row:02}_"));
+            let keys = short_keys.chain(["z".repeat(last_key_bytes)]);
+            assert_eq!(snapshot.batch_get(keys).await?.len(), 101);
+            lookups.push(requests.count("BatchScanRegions"));
+        }
+        assert!(lookups[0] > 0 && lookups[1] == lookups[0], "{lookups:?}");
         Ok(())
     });
 }
