@@ -19,8 +19,8 @@ impl Cluster {
         // An earlier failure of the task is the better cause, unless its request is overdue.
         let is_cause =
             |sent_at: Instant| task.last_cause.is_none() || now.since(sent_at) >= OVERDUE;
-        let store = match task.requests.first() {
-            Some((store_id, sent_at)) if is_cause(*sent_at) => self.stores.table.get(*store_id),
+        let store = match task.awaited_request() {
+            Some((store_id, sent_at)) if is_cause(sent_at) => self.stores.table.get(store_id),
             _ => None,
         };
         timeout.or_last(|| match (store, task.last_cause) {

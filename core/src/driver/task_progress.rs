@@ -26,6 +26,8 @@ pub(crate) struct ProgressState {
     pub(crate) advanced_at: Instant,
     /// The store of each request in flight, and when it was sent.
     pub(crate) requests: SmallVec<[(u64, Instant); 2]>,
+    /// The last request that has ended, if it got no response and its failure is not yet recorded.
+    failed_request: Option<(u64, Instant)>,
     /// Alive for as long as a caller waits for the task.
     pub(crate) caller: Weak<()>,
     /// Whether one request may handle a whole region.
@@ -34,6 +36,16 @@ pub(crate) struct ProgressState {
     pub(crate) last_cause: Option<Box<Error>>,
     /// The latest deadline of the callers that have waited for the task.
     awaited_until: Option<Instant>,
+}
+
+impl ProgressState {
+    /// The store and the send time of the oldest request without a response.
+    ///
+    /// A request and its caller often have the same deadline. So a caller on another thread can
+    /// look after the request has ended, and before its failure is recorded.
+    pub(crate) fn awaited_request(&self) -> Option<(u64, Instant)> {
+        self.requests.first().copied().or(self.failed_request)
+    }
 }
 
 impl TaskProgress {
@@ -62,7 +74,9 @@ impl TaskProgress {
     }
 
     pub(crate) fn on_failure(&self, cause: &Error) {
-        self.state.lock().last_cause = Some(Box::new(cause.clone()));
+        let mut state = self.state.lock();
+        state.last_cause = Some(Box::new(cause.clone()));
+        state.failed_request = None;
     }
 
     pub(crate) fn expect_slow_requests(&self) {
@@ -82,14 +96,46 @@ impl TaskProgress {
         self.state.lock().requests.push((store, now));
     }
 
-    pub(crate) fn on_request_ended(&self, store: u64) {
-        let requests = &mut self.state.lock().requests;
-        if let Some(index) = requests.iter().position(|(id, _)| *id == store) {
-            requests.remove(index);
+    pub(crate) fn on_request_ended(&self, store: u64, has_response: bool) {
+        let mut state = self.state.lock();
+        if let Some(index) = state.requests.iter().position(|(id, _)| *id == store) {
+            let request = state.requests.remove(index);
+            state.failed_request = (!has_response).then_some(request);
         }
     }
 
     pub(crate) fn state(&self) -> ProgressState {
         self.state.lock().clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_is_awaited_until_its_response_or_its_failure_is_recorded() {
+        // A request is sent (s), and ends with a response (r) or without one (x). A failure is
+        // recorded (f).
+        for (steps, is_awaited) in [
+            ("", false),
+            ("s", true),
+            ("sr", false),
+            ("sx", true),
+            ("sxf", false),
+            ("sxfs", true),
+            ("sxsr", false),
+        ] {
+            let progress = TaskProgress::default();
+            for step in steps.chars() {
+                match step {
+                    's' => progress.on_request(1, Instant::ZERO),
+                    'f' => progress.on_failure(&Error::Closed),
+                    _ => progress.on_request_ended(1, step == 'r'),
+                }
+            }
+            let expected = is_awaited.then_some((1, Instant::ZERO));
+            assert_eq!(progress.state().awaited_request(), expected, "{steps}");
+        }
     }
 }

@@ -487,7 +487,7 @@ impl<'a> Attempts<'a> {
             let sending = call.send_or_reroute(rpc.with_context(&context), Some(&*self));
             let received = sending.await;
             if let Some(progress) = call.io().progress() {
-                progress.on_request_ended(target.store.id());
+                progress.on_request_ended(target.store.id(), received.is_ok());
             }
 
             if let (Some(units), Ok(response)) = (&units, &received) {
