@@ -68,6 +68,12 @@ impl Call<'_> {
         })
     }
 
+    /// Records a failure that needs no backoff, so that a timeout can report it.
+    pub(crate) fn record_cause(&mut self, cause: Error) {
+        let now = self.now();
+        self.backoff.remember(cause, now);
+    }
+
     /// Reports a backoff to the log, and its cause to the calls that wait for this one.
     fn report_backoff(
         &self,

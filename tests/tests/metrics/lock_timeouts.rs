@@ -82,8 +82,8 @@ async fn a_request_in_flight_at_the_deadline_does_not_hide_the_lock(exporter: Ex
     let (_scene, client) = behind_a_lock().await;
     for call in CALLS {
         // The deadline falls into each step of the retries. A lock call keeps a tenth of its
-        // timeout to learn who holds the lock, which must be enough for two round trips.
-        for timeout in (120..200).step_by(2) {
+        // timeout to learn who holds the lock, which must be enough for a round trip.
+        for timeout in (60..140).step_by(2) {
             let client = client.with_timeout(Duration::from_millis(timeout));
             let error = run(call, &client).await.unwrap_err();
             let is_locked = matches!(cause(&error), Error::Locked(_));
@@ -114,7 +114,8 @@ async fn a_distant_store_does_not_hide_the_lock(_: Exporter) {
     scene.network.set_default_link(link);
     let client = scene.client().await;
     client.get("b").await.unwrap();
-    for call in ["get", "batch_get", "scan", "put", "commit"] {
+    // A pessimistic `transact` begins a new lock call near its deadline, which gets no response.
+    for call in CALLS.into_iter().filter(|call| *call != "pessimistic") {
         for timeout in (4_000..6_000).step_by(70) {
             let client = client.with_timeout(Duration::from_millis(timeout));
             let error = run(call, &client).await.unwrap_err();

@@ -530,6 +530,9 @@ impl Locking<'_> {
                 held,
                 mut to_resolve,
             } => {
+                // The wait was in TiKV, so no backoff has recorded the lock. It is the cause if the
+                // deadline cuts its check or the next request short.
+                call.record_cause(held.clone());
                 let met_locks = self.resolve(call, attempts, &mut to_resolve).await?;
                 attempts.has_met_live_lock = met_locks == MetLocks::StillHeld;
                 if attempts.has_met_live_lock {
