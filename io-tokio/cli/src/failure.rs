@@ -22,6 +22,14 @@ struct UndeterminedRawWrite(tikv::Error);
 #[error("the result of a write is undetermined, and repeating it has failed: {0}")]
 pub(crate) struct AfterUndetermined(pub(crate) Failure);
 
+/// A raw write that has timed out could be applied after a later row of the same key.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the result of a raw write is undetermined, and it could still replace a later row of the same \
+     key; raise `--timeout`, or sort the rows by key"
+)]
+pub(crate) struct LateRawWrite;
+
 /// Ctrl-C has ended a command that cleans up first.
 #[derive(Debug, thiserror::Error)]
 #[error("interrupted")]
@@ -65,6 +73,7 @@ pub(crate) fn cause(failure: &Failure) -> Option<&tikv::Error> {
 pub(crate) fn is_undetermined(failure: &Failure) -> bool {
     failure.is::<UndeterminedRawWrite>()
         || failure.is::<AfterUndetermined>()
+        || failure.is::<LateRawWrite>()
         || failure.is::<UnfinishedWrites>()
         || cause(failure).is_some_and(tikv::Error::is_undetermined)
 }

@@ -3,6 +3,9 @@
 //! A timeout does not show whether a store hangs, or a step had too many bytes. So the next step
 //! has one row, runs alone, and gets half of the time. If it fails too, the command fails. Otherwise
 //! the steps grow again while they are fast.
+//!
+//! Abandoned requests may still take most of the link. So a step that has a row to transfer uses that
+//! time for a tiny read instead. If the store responds, the row gets a [`long_timeout`].
 
 use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
@@ -27,6 +30,17 @@ const LOCKS_TIME: Duration = Duration::from_secs(30);
 /// The timeouts in a row that end a scan although its store responds. A page has one row after at
 /// most six. The others leave time for the abandoned pages, which the link may still be carrying.
 const PAGE_TIMEOUTS_MAX: u32 = 16;
+
+/// A row shares the link with up to this many abandoned requests.
+const LONG_TIMEOUT_FACTOR: u32 = 8;
+/// A store may serve reads and no writes. This limits the time that is lost then.
+const LONG_TIMEOUT_MAX: Duration = Duration::from_secs(300);
+
+/// The time for one row after a timeout, once its store has responded to a test.
+pub(crate) fn long_timeout(timeout: Duration) -> Duration {
+    let multiple = timeout.saturating_mul(LONG_TIMEOUT_FACTOR);
+    multiple.min(LONG_TIMEOUT_MAX).max(timeout)
+}
 
 /// The size of the steps after a timeout. No I/O, no clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,10 +123,11 @@ enum Reaction {
     Fail,
 }
 
-fn reaction(error: &Error, is_smallest: bool, may_have_locks: bool) -> Reaction {
+/// A step `is_final` if a timeout of it can't be due to its size.
+fn reaction(error: &Error, is_final: bool, may_have_locks: bool) -> Reaction {
     if may_have_locks && is_wait_for_lock(error) {
         Reaction::Repeat
-    } else if may_be_too_large(error) && !is_smallest {
+    } else if may_be_too_large(error) && !is_final {
         Reaction::TryOneRow
     } else if error.is_temporary() || error.is_undetermined() {
         Reaction::FailAll
@@ -168,11 +183,11 @@ impl StepRunner {
                 return Err(failure);
             };
             // Under a cap, larger steps have succeeded. So the cause is a region that hangs.
-            let is_smallest =
-                timeout.is_some() || limit.is_some_and(|it| len == 1 || it.capped_steps > 0);
+            let is_capped = len > 1 && limit.is_some_and(|it| it.capped_steps > 0);
+            let is_final = timeout.is_some() || is_capped;
             let timed_out_at = self.0.timed_out_at.get();
             let may_have_locks = timed_out_at.is_some_and(|at| started < at + LOCKS_TIME);
-            match reaction(error, is_smallest, may_have_locks) {
+            match reaction(error, is_final, may_have_locks) {
                 Reaction::Repeat => {}
                 Reaction::TryOneRow => {
                     let waited = started.elapsed();
@@ -315,7 +330,7 @@ mod tests {
         let exceeded = |why| Error::DeadlineExceeded(Box::new(DeadlineExceeded::new(why, 1, None)));
         let at = Timestamp::default();
         let lost = Undetermined::new(at, at, exceeded(Why::QueuedReads));
-        for (error, is_smallest, may_have_locks, expected) in [
+        for (error, is_final, may_have_locks, expected) in [
             (
                 Error::Undetermined(Box::new(lost)),
                 false,
@@ -328,8 +343,16 @@ mod tests {
             (exceeded(Why::QueuedReads), false, false, Reaction::FailAll),
             (Error::Closed, false, true, Reaction::Fail),
         ] {
-            let found = reaction(&error, is_smallest, may_have_locks);
-            assert_eq!(found, expected, "{error}, {is_smallest}, {may_have_locks}");
+            let found = reaction(&error, is_final, may_have_locks);
+            assert_eq!(found, expected, "{error}, {is_final}, {may_have_locks}");
+        }
+    }
+
+    #[test]
+    fn a_long_timeout_is_a_bounded_multiple_and_never_shorter() {
+        for (seconds, expected) in [(5, 40), (60, 300), (600, 600)] {
+            let long = long_timeout(Duration::from_secs(seconds));
+            assert_eq!(long.as_secs(), expected);
         }
     }
 

@@ -26,6 +26,7 @@ use crate::failure::{AT_SOURCE, AT_TARGET, note, warn};
 use crate::feed_events::WarningDriver;
 use crate::key::{ESCAPES, parse};
 use crate::start::Start;
+use crate::steps::long_timeout;
 use crate::units::{duration, size};
 use crate::value_limit::ValueLimit;
 use crate::ycsb::{Distribution, Workload};
@@ -618,9 +619,24 @@ impl Args {
         config
     }
 
+    /// The configuration for the writes of an import after a timeout. A row may take long then, and
+    /// behind a proxy with large buffers, so does the ping that follows it. A new attempt or a new
+    /// connection would only add a copy of the row to the link.
+    pub(crate) fn slow_link_config(&self) -> Config {
+        let mut config = self.config();
+        let row_time = Duration::from_secs(3600).min(long_timeout(self.copy_timeout()));
+        config.requests.timeout = config.requests.timeout.max(row_time);
+        config.grpc.keepalive_timeout = config.grpc.keepalive_timeout.max(row_time);
+        config
+    }
+
     /// A client of transactions.
     pub(crate) async fn client(&self) -> tikv::Result<TransactionClient> {
-        let client = connected(&self.pd, "--pd", self.config().connect(&*self.pd)).await?;
+        self.client_with(self.config()).await
+    }
+
+    pub(crate) async fn client_with(&self, config: Config) -> tikv::Result<TransactionClient> {
+        let client = connected(&self.pd, "--pd", config.connect(&*self.pd)).await?;
         Ok(client.with_timeout(self.timeout))
     }
 
@@ -647,7 +663,11 @@ impl Args {
 
     /// A client of raw data.
     pub(crate) async fn raw_client(&self) -> tikv::Result<RawClient> {
-        let client = connected(&self.pd, "--pd", self.config().connect_raw(&*self.pd)).await?;
+        self.raw_client_with(self.config()).await
+    }
+
+    pub(crate) async fn raw_client_with(&self, config: Config) -> tikv::Result<RawClient> {
+        let client = connected(&self.pd, "--pd", config.connect_raw(&*self.pd)).await?;
         Ok(client.with_timeout(self.timeout))
     }
 }

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use tikv::stats::Stats;
-use tikv::{Error, Key, KeyRange, KeyspaceCodec, KvPair, RawClient, Snapshot, Transaction};
+use tikv::{Config, Error, Key, KeyRange, KeyspaceCodec, KvPair, RawClient, Snapshot, Transaction};
 use tikv::{Timestamp, TransactionClient, Ttl};
+use tokio::time::Instant;
 
 use super::batch::{Batch, Mutation, RESERVED, ROW_OVERHEAD, Row, Rows, unix_time};
 use super::comparison::Difference;
@@ -17,7 +18,7 @@ use crate::args::Args;
 use crate::background::warn;
 use crate::failure::{Failure, of_raw_write};
 use crate::scans::{Scanner, past_empty_regions};
-use crate::steps::{Done, StepRunner};
+use crate::steps::{Done, StepRunner, long_timeout};
 
 /// TiKV has no call that reads the TTLs of several keys.
 const TTL_READS: usize = 256;
@@ -53,10 +54,19 @@ pub(crate) enum Client {
 
 impl Client {
     pub(crate) async fn connect(args: &Args, kind: Kind, range: &KeyRange) -> tikv::Result<Self> {
+        Self::connect_with(args, args.config(), kind, range).await
+    }
+
+    pub(crate) async fn connect_with(
+        args: &Args,
+        config: Config,
+        kind: Kind,
+        range: &KeyRange,
+    ) -> tikv::Result<Self> {
         if kind == Kind::Transactional {
-            return args.client().await.map(Client::Transactional);
+            return args.client_with(config).await.map(Client::Transactional);
         }
-        let client = args.raw_client().await?;
+        let client = args.raw_client_with(config).await?;
         let has_ttl = match client.ttl(range.start()).await {
             Err(Error::Aborted { message }) if message.contains("TtlNotEnabled") => false,
             other => other.map(|_| true)?,
@@ -162,6 +172,22 @@ impl Client {
         Ok(true)
     }
 
+    /// Tests the store of a key with a tiny read. If it fails, returns the rest of `test_time`, in
+    /// which a last attempt can get the error to report.
+    ///
+    /// The read is a scan, so it has connections of its own, and waits behind no write.
+    pub(crate) async fn test_store(&self, key: &Key, test_time: Duration) -> Result<(), Duration> {
+        let started = Instant::now();
+        // The key itself may have the lock of an abandoned write.
+        let after = key.next();
+        let end = after.next();
+        let read = self.is_empty(KeyRange::new(after, Some(end)));
+        match tokio::time::timeout(test_time * 3 / 4, read).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(test_time.saturating_sub(started.elapsed())),
+        }
+    }
+
     /// The present rows of the batch's span, or of its keys if it has none.
     pub(crate) async fn current_rows(
         &self,
@@ -180,8 +206,14 @@ impl Client {
     /// The present rows of keys, in their order.
     pub(crate) fn get(&self, keys: Vec<Key>, steps: &StepRunner) -> Rows {
         let client = self.clone();
-        let read = async move |keys: &[Key], timeout: Option<Duration>| {
-            let client = timeout.map_or_else(|| client.clone(), |it| client.with_timeout(it));
+        let read = async move |keys: &[Key], test_time: Option<Duration>| {
+            let client = match (test_time, keys) {
+                (Some(time), [key]) => match client.test_store(key, time).await {
+                    Ok(()) => client.with_timeout(long_timeout(2 * time)),
+                    Err(rest) => client.with_timeout(rest),
+                },
+                _ => client.clone(),
+            };
             let values = match &client {
                 Client::Transactional(client) => client.snapshot().await?.batch_get(keys).await?,
                 Client::Raw { client, .. } => client.batch_get(keys).await?,

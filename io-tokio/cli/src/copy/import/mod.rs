@@ -88,11 +88,12 @@ pub(crate) async fn run(args: &Args, out: Output, options: &ImportArgs) -> Resul
             }
         }
     }
+    let second_client = Client::connect_with(args, args.slow_link_config(), kind, &range);
     let importer = Importer {
         limits: limits(&client, kind, args),
         stop: stop_signal(STOP_GRACE)?.boxed_local().shared(),
         client,
-        second_client: Client::connect(args, kind, &range).boxed_local().shared(),
+        second_client: second_client.boxed_local().shared(),
         timeout: args.copy_timeout(),
         options,
     };
@@ -250,7 +251,8 @@ impl Importer<'_> {
             false if self.options.only_missing => Existing::Keep,
             false => Existing::Fail,
         };
-        let writer = Writer::new(client, self.second_client.clone(), existing, self.timeout);
+        let mut writer = Writer::new(client, self.second_client.clone(), existing, self.timeout);
+        writer.may_repeat_keys = range.is_none();
         let imported = self.write(prepared, may_have_rows, &writer).await?;
         // With `--only-missing`, the range can still have the values from before another import.
         if let Some(range) = range.filter(|_| existing != Existing::Keep) {

@@ -1,12 +1,12 @@
 //! The writes of an import, and their retries.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::mem::take;
 use std::time::Duration;
 
 use futures_util::future::{LocalBoxFuture, Shared};
 use tikv::error::Escaped;
-use tikv::{Error, KeyRange};
+use tikv::{Error, Key};
 use tokio::time::{Instant, sleep};
 
 use crate::background::warn;
@@ -14,14 +14,11 @@ use crate::copy::RETRY_DELAY;
 use crate::copy::client::Client;
 use crate::copy::comparison::{Comparison, Difference};
 use crate::copy::tally::NoConsent;
-use crate::failure::{AfterUndetermined, Failure, cause, is_temporary, is_undetermined};
+use crate::failure::{
+    AfterUndetermined, Failure, LateRawWrite, cause, is_temporary, is_undetermined,
+};
 use crate::key::word;
-use crate::steps::{Done, StepRunner};
-
-/// A smaller row passes a link soon, even beside abandoned writes.
-const LARGE_ROW_BYTES: usize = 64 << 10;
-/// The number of timeouts for the first large row after a timeout.
-const LARGE_ROW_TIMEOUTS: u32 = 8;
+use crate::steps::{Done, StepRunner, long_timeout};
 
 /// The handling of a key that was missing, but exists when it is written.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,6 +40,11 @@ pub(super) struct Writer<'a> {
     existing: Existing,
     /// The time for which a write is repeated.
     timeout: Duration,
+    /// Whether a key can occur in several calls of [`write`](Self::write).
+    pub(super) may_repeat_keys: bool,
+    /// The highest key of the raw writes without a response. Unlike a transaction, such a write
+    /// replaces a newer value when it arrives.
+    last_late_key: RefCell<Option<Key>>,
     writes: StepRunner,
     reads: StepRunner,
     written: Cell<u64>,
@@ -62,6 +64,8 @@ impl<'a> Writer<'a> {
             second_client,
             existing,
             timeout,
+            may_repeat_keys: false,
+            last_late_key: RefCell::new(None),
             writes: StepRunner::default(),
             reads: StepRunner::default(),
             written: Cell::new(0),
@@ -87,6 +91,11 @@ impl<'a> Writer<'a> {
     }
 
     pub(super) async fn write(&self, differences: Vec<Difference>) -> Result<(), Failure> {
+        let may_be_replaced =
+            |it: &Difference| Some(it.key()) <= self.last_late_key.borrow().as_ref();
+        if self.may_repeat_keys && differences.iter().any(may_be_replaced) {
+            return Err(LateRawWrite.into());
+        }
         let was_undetermined = Cell::new(false);
         match self.write_in_steps(differences, &was_undetermined).await {
             // The exit status must report a write whose result is unknown.
@@ -107,9 +116,9 @@ impl<'a> Writer<'a> {
         // Raw data has no batch that fails if a key exists.
         let mut may_exist = is_raw && self.existing != Existing::Replace;
         let mut first_conflict = None;
-        let write = async |part: &[Difference], timeout: Option<Duration>| {
-            let timeout = match (timeout, part) {
-                (Some(timeout), [row]) => self.prepare_test(row, timeout).await,
+        let write = async |part: &[Difference], test_time: Option<Duration>| {
+            let timeout = match (test_time, part) {
+                (Some(time), [row]) => self.prepare_retry(row, time).await,
                 _ => self.timeout,
             };
             let result = self.repeat(part, timeout, was_undetermined).await?;
@@ -118,7 +127,12 @@ impl<'a> Writer<'a> {
         };
         loop {
             if take(&mut may_exist) {
+                let len = differences.len();
                 differences = self.without_present(differences).await?;
+                // Abandoned writes can arrive one after the other, for longer than the timeout.
+                if differences.len() < len {
+                    first_conflict = None;
+                }
             }
             if differences.is_empty() {
                 break;
@@ -149,22 +163,12 @@ impl<'a> Writer<'a> {
     }
 
     /// Prepares the write of one row after a timeout, and returns the time for it.
-    ///
-    /// The abandoned writes still take most of the link, so a large row is no test of the store.
-    /// A tiny read tests it instead, and the row gets the time that all those writes may need.
-    async fn prepare_test(&self, row: &Difference, timeout: Duration) -> Duration {
-        let started = Instant::now();
-        _ = tokio::time::timeout(timeout / 2, self.second_client.clone()).await;
-        if row.size() >= LARGE_ROW_BYTES {
-            // The row itself may have the lock of an abandoned write.
-            let after = row.key().next();
-            let end = after.next();
-            let read = self.client().is_empty(KeyRange::new(after, Some(end)));
-            if let Ok(Ok(_)) = tokio::time::timeout_at(started + timeout * 3 / 4, read).await {
-                return self.timeout.saturating_mul(LARGE_ROW_TIMEOUTS);
-            }
+    async fn prepare_retry(&self, row: &Difference, test_time: Duration) -> Duration {
+        if let Err(rest) = self.first_client.test_store(row.key(), test_time).await {
+            return rest;
         }
-        timeout.saturating_sub(started.elapsed())
+        _ = tokio::time::timeout(self.timeout, self.second_client.clone()).await;
+        long_timeout(self.timeout)
     }
 
     /// Writes until that succeeds or the time is over. Writing the same rows twice does no harm.
@@ -182,12 +186,23 @@ impl<'a> Writer<'a> {
                 Ok(puts) => return Ok(puts),
                 Err(failure) => failure,
             };
-            was_undetermined.update(|it| it || is_undetermined(&failure));
+            if is_undetermined(&failure) {
+                was_undetermined.set(true);
+                self.note_late_write(differences);
+            }
             if !is_temporary(&failure) || started.elapsed() + RETRY_DELAY >= timeout {
                 return Err(failure);
             }
             warn(format_args!("retrying after an error: {failure}"));
             sleep(RETRY_DELAY).await;
+        }
+    }
+
+    fn note_late_write(&self, differences: &[Difference]) {
+        if let Client::Raw { .. } = self.first_client {
+            let highest = differences.iter().map(Difference::key).max().cloned();
+            self.last_late_key
+                .replace_with(|last| last.take().max(highest));
         }
     }
 

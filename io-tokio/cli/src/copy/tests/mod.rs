@@ -6,6 +6,7 @@ mod files;
 mod mirror;
 mod released;
 mod rows;
+mod shared_link;
 mod slow_links;
 mod workloads;
 
@@ -162,12 +163,20 @@ async fn export_within(
     flags: &str,
     timeout: Duration,
 ) -> Result<Timestamp, Failure> {
+    export_from(&Client::Transactional(client.clone()), file, flags, timeout).await
+}
+
+async fn export_from(
+    client: &Client,
+    file: &Path,
+    flags: &str,
+    timeout: Duration,
+) -> Result<Timestamp, Failure> {
     let Command::Export(mut options) = parse(&format!("export --prefix k/ {flags}")).command else {
         unreachable!();
     };
     options.output = file.into();
-    let client = Client::Transactional(client.clone());
-    let exported = super::export::export(&client, &options, timeout, || Ok(pending()));
+    let exported = super::export::export(client, &options, timeout, || Ok(pending()));
     Ok(Box::pin(exported).await?.timestamp)
 }
 
@@ -190,25 +199,26 @@ async fn import_from(
     input: (Reader, Source),
     flags: &str,
 ) -> Result<(), Failure> {
-    import_with(client, client, input, flags).await
+    let client = Client::Transactional(client.clone());
+    import_with(client.clone(), client, input, flags).await
 }
 
 async fn import_with(
-    client: &TransactionClient,
-    second_client: &TransactionClient,
+    client: Client,
+    second_client: Client,
     (reader, source): (Reader, Source),
     flags: &str,
 ) -> Result<(), Failure> {
-    let (args, client) = (
-        parse(&format!("import - {flags}")),
-        Client::Transactional(client.clone()),
-    );
+    let args = parse(&format!("import - {flags}"));
     let Command::Import(options) = &args.command else {
         unreachable!();
     };
-    let second_client = Client::Transactional(second_client.clone());
+    let kind = match client {
+        Client::Transactional(_) => Kind::Transactional,
+        Client::Raw { .. } => Kind::Raw,
+    };
     let importer = Importer {
-        limits: super::import::limits(&client, Kind::Transactional, &args),
+        limits: super::import::limits(&client, kind, &args),
         client,
         second_client: async { Ok(second_client) }.boxed_local().shared(),
         timeout: args.timeout,

@@ -10,6 +10,7 @@ use tikv_mock::network::{self, Network};
 use tikv_mock::server::GrpcCluster;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::shared_link::SharedLink;
 use super::*;
 use crate::failure::{is_undetermined, message};
 use crate::scans::next_rows;
@@ -22,6 +23,7 @@ enum Work {
     Scan,
     Export,
     Import,
+    ImportRaw,
     /// An import into a cluster that has the rows, which it reads by range.
     ImportAgain,
     /// As `ImportAgain`, but it reads by key.
@@ -45,6 +47,8 @@ struct Condition {
     has_large_buffers: bool,
     /// Whether a proxy resets all streams every three seconds.
     has_resets: bool,
+    /// Whether all connections share the bandwidth. Only the way to the store is slow then.
+    is_shared: bool,
 }
 
 const LARGE_VALUES: Condition = Condition {
@@ -54,6 +58,7 @@ const LARGE_VALUES: Condition = Condition {
     bytes_per_second: 10_000,
     has_large_buffers: false,
     has_resets: false,
+    is_shared: false,
 };
 const LONG_KEYS: Condition = Condition {
     rows: 200,
@@ -110,6 +115,7 @@ struct SlowSite {
     work: Work,
     condition: Condition,
     timeout: Duration,
+    shared_link: Option<SharedLink>,
 }
 
 impl SlowSite {
@@ -124,14 +130,20 @@ impl SlowSite {
             .stores(1)
             .network(&network);
         let served = builder.start().await.unwrap();
-        let link = network::Link::default().bytes_per_second(condition.bytes_per_second);
-        let link = link.buffer_bytes(if condition.has_large_buffers {
+        let rate = condition.bytes_per_second;
+        let buffer_bytes = if condition.has_large_buffers {
             2 << 20
         } else {
-            condition.bytes_per_second as usize / 4
-        });
-        for (_, address) in served.stores() {
-            network.set_link(address, link);
+            rate as usize / 4
+        };
+        let mut shared_link = None;
+        if condition.is_shared {
+            shared_link = Some(SharedLink::new(rate, buffer_bytes));
+        } else {
+            let link = network::Link::default().bytes_per_second(rate);
+            for (_, address) in served.stores() {
+                network.set_link(address, link.buffer_bytes(buffer_bytes));
+            }
         }
         SlowSite {
             network,
@@ -139,6 +151,7 @@ impl SlowSite {
             work,
             condition,
             timeout,
+            shared_link,
         }
     }
 
@@ -146,16 +159,52 @@ impl SlowSite {
         format!("--timeout {}s", self.timeout.as_secs())
     }
 
-    fn config(&self) -> tikv::Config {
-        let network = self.network.clone();
-        let connector =
-            Connector::new(move |to| network.connect(to.address(), Some(to.user_timeout())));
+    fn args(&self) -> Args {
         let command = match self.work {
             Work::Scan => "scan",
             _ => "export",
         };
-        let args = parse(&format!("{command} {}", self.flags()));
-        args.config().with_connector(connector)
+        parse(&format!("{command} {}", self.flags()))
+    }
+
+    fn connector(&self) -> Connector {
+        let network = self.network.clone();
+        let Some(slow_link) = self.shared_link.clone() else {
+            return Connector::new(move |to| {
+                network.connect(to.address(), Some(to.user_timeout()))
+            });
+        };
+        let store = self.store();
+        Connector::new(move |to| {
+            let link = if to.address() == store {
+                slow_link.clone()
+            } else {
+                SharedLink::new(10 << 20, 1 << 20)
+            };
+            let connecting = network.connect(to.address(), None);
+            async move { Ok(link.to(connecting.await?)) }
+        })
+    }
+
+    fn config(&self) -> tikv::Config {
+        self.args().config().with_connector(self.connector())
+    }
+
+    /// Imports through the link, with the two clients of that command.
+    async fn import(&self, kind: Kind, lines: String, flags: &str) -> Result<(), Failure> {
+        let connect = async |config: tikv::Config| {
+            let config = config.with_connector(self.connector());
+            let pd = self.served.pd_endpoints();
+            let client = match kind {
+                Kind::Transactional => Client::Transactional(config.connect(pd).await?),
+                Kind::Raw => raw(config.connect_raw(pd).await?),
+            };
+            Ok::<_, Failure>(client.with_timeout(self.timeout))
+        };
+        let first = connect(self.args().config()).await?;
+        let second = connect(self.args().slow_link_config()).await?;
+        let flags = format!("{} {flags}", self.flags());
+        import_with(first, second, piped(lines)?, &flags).await
     }
 
     async fn client(&self) -> tikv::Result<TransactionClient> {
@@ -190,7 +239,7 @@ impl SlowSite {
     }
 
     async fn work(&self, work: Work) -> Result<(), Failure> {
-        let (_near_cluster, near) = site(7).await;
+        let (near_cluster, near) = site(7).await;
         let far = self.client().await?;
         let far_cluster = self.served.cluster();
         let direct = far_cluster.client().await?;
@@ -217,9 +266,18 @@ impl SlowSite {
                 export_within(&far, &file, "", self.timeout).await?;
                 import(&near, std::fs::read(file)?, "").await?;
             }
-            Work::Import => {
-                let second = self.client().await?;
-                import_with(&far, &second, piped(lines().await?)?, &self.flags()).await?;
+            Work::Import => self.import(Kind::Transactional, lines().await?, "").await?,
+            Work::ImportRaw => {
+                let source = near_cluster.raw_client().await?;
+                source.batch_put(wanted()).await?;
+                let folder = tempfile::tempdir()?;
+                let file = folder.path().join("f");
+                export_from(&raw(source.clone()), &file, "", self.timeout).await?;
+                self.import(Kind::Raw, std::fs::read_to_string(file)?, "")
+                    .await?;
+                let found = far_cluster.raw_client().await?.scan(range());
+                assert!(found.into_vec().await? == source.scan(range()).into_vec().await?);
+                return Ok(());
             }
             Work::ImportAgain => {
                 direct.batch_put(wanted()).await?;
@@ -229,7 +287,6 @@ impl SlowSite {
             Work::ImportWithoutHeader => {
                 direct.batch_put(wanted()).await?;
                 near.batch_put(wanted()).await?;
-                let line = |(key, value)| format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}\n");
                 let lines: String = wanted().map(line).collect();
                 import(&far, lines, &(self.flags() + " --no-header --overwrite")).await?;
             }
@@ -299,6 +356,79 @@ impl SlowSite {
     }
 }
 
+fn raw(client: tikv::RawClient) -> Client {
+    Client::Raw {
+        client,
+        has_ttl: false,
+    }
+}
+
+/// A row of an input without a header.
+fn line((key, value): (String, String)) -> String {
+    format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}\n")
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_import_finishes_in_time_if_its_connections_share_the_link() {
+    let mut failures = Vec::new();
+    for (rows, value_bytes, bytes_per_second, has_large_buffers, timeout) in [
+        (100, 12_000, 48_000, false, TIMEOUT),
+        (40, 12_000, 8_000, true, TIMEOUT),
+        (40, 60_000, 30_000, true, TIMEOUT),
+        (30, 100_000, 66_000, false, TIMEOUT),
+        (12, 1 << 20, 470_000, true, TIMEOUT),
+        // A keepalive ping waits behind a row for longer than its default timeout.
+        (3, 1 << 20, 80_000, true, secs(30)),
+    ] {
+        let condition = Condition {
+            rows,
+            value_bytes,
+            bytes_per_second,
+            has_large_buffers,
+            is_shared: true,
+            ..LARGE_VALUES
+        };
+        for work in [Work::Import, Work::ImportRaw] {
+            let site = SlowSite::start(work, condition, timeout).await;
+            if let Err(failure) = site.run(work).await {
+                failures.push(format!("{work:?}, {condition:?}: {failure}"));
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_raw_write_replaces_no_later_row_of_a_successful_import() {
+    let row = |index: usize, value: &str| (format!("k/{index:04}"), value.repeat(12_000));
+    for last_index in [0, 100] {
+        let site = SlowSite::start(Work::ImportRaw, FAST, TIMEOUT).await;
+        let first = OnceLock::new();
+        site.served.cluster().on_request(move |it| {
+            let is_write = it.command == "RawBatchPut";
+            let is_late = is_write && first.get_or_init(Instant::now).elapsed() < secs(1);
+            is_late.then_some(tikv_mock::Failure::Delay(2 * TIMEOUT))
+        });
+        // The last row is in the second batch.
+        let rows = (0..100).map(|index| row(index, "1"));
+        let lines = rows.chain([row(last_index, "2")]).map(line).collect();
+        let ended = site.import(Kind::Raw, lines, "--no-header --overwrite");
+        let ended = ended.await;
+
+        sleep(2 * TIMEOUT).await;
+        let (key, value) = row(last_index, "2");
+        let direct = site.served.cluster().raw_client().await.unwrap();
+        let is_stored = direct.get(key).await.unwrap() == Some(value.into());
+        match ended {
+            Ok(()) => assert!(is_stored, "{last_index}"),
+            Err(failure) => {
+                assert!(last_index == 0 && is_undetermined(&failure), "{failure}");
+                assert!(message(&failure).contains("`--timeout`"), "{failure}");
+            }
+        }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_command_finishes_in_time_if_one_row_fits_into_the_timeout() {
     use Work::*;
@@ -309,7 +439,13 @@ async fn a_command_finishes_in_time_if_one_row_fits_into_the_timeout() {
         (Export, &[LONG_KEYS, RESETS, BUFFERED_PAGES]),
         (
             Import,
-            &[LARGE_VALUES, LONG_KEYS, HUGE_VALUES, BUFFERED_WRITES],
+            &[
+                LARGE_VALUES,
+                LONG_KEYS,
+                RESETS,
+                HUGE_VALUES,
+                BUFFERED_WRITES,
+            ],
         ),
         (ImportAgain, &[RESETS, HUGE_VALUES]),
         (ImportWithoutHeader, &[LONG_KEYS, RESETS]),
@@ -342,8 +478,6 @@ async fn a_command_that_cannot_continue_names_the_timeout_and_a_longer_one_helps
     for (work, condition) in [
         (Work::Export, one_row),
         (Work::Import, one_row),
-        // After resets, the client needs more than half of a short timeout for the next row.
-        (Work::Import, RESETS),
         (Work::Locks, LONG_KEYS),
     ] {
         let site = SlowSite::start(work, condition, TIMEOUT).await;
@@ -358,11 +492,15 @@ async fn a_command_that_cannot_continue_names_the_timeout_and_a_longer_one_helps
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_outage_ends_a_command_within_two_timeouts() {
-    for (work, command) in [
-        (Work::ReadTtls, "RawScan"),
-        (Work::Import, "Prewrite"),
-        (Work::ImportWithoutHeader, "BatchGet"),
+async fn an_outage_ends_a_command_within_two_timeouts_or_ten_if_the_store_passes_its_test() {
+    for (work, command, serves_others, timeouts) in [
+        (Work::ReadTtls, "RawScan", false, 2),
+        (Work::Import, "Prewrite", false, 2),
+        (Work::Import, "Prewrite", true, 10),
+        (Work::ImportRaw, "RawBatchPut", false, 2),
+        (Work::ImportRaw, "RawBatchPut", true, 10),
+        (Work::ImportWithoutHeader, "BatchGet", false, 2),
+        (Work::ImportWithoutHeader, "BatchGet", true, 10),
     ] {
         let condition = Condition {
             value_bytes: 40_000,
@@ -372,14 +510,15 @@ async fn an_outage_ends_a_command_within_two_timeouts() {
         let first = Arc::new(OnceLock::new());
         let noted = first.clone();
         site.served.cluster().on_request(move |it| {
-            (it.command == command).then(|| {
+            let is_down = !serves_others && it.store.is_some() && noted.get().is_some();
+            (it.command == command || is_down).then(|| {
                 noted.get_or_init(Instant::now);
                 tikv_mock::Failure::Delay(secs(3600))
             })
         });
         site.run(work).await.unwrap_err();
         let waited = first.get().unwrap().elapsed();
-        assert!(waited < 2 * TIMEOUT, "{work:?}: {waited:?}");
+        assert!(waited < timeouts * TIMEOUT, "{work:?}: {waited:?}");
     }
 }
 
