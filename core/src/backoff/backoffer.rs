@@ -162,6 +162,14 @@ impl Backoffer {
 
     /// Records a failure. If a backoff follows the failure, [`next`](Self::next) records it.
     pub(crate) fn remember(&mut self, error: Error, at: Instant) {
+        self.record_cause(error, at);
+        let history = self.history.get_or_insert_default();
+        history.failures = history.failures.saturating_add(1);
+    }
+
+    /// Records a cause for a later error. It does not count as a failure, since a backoff after it
+    /// would count it again.
+    pub(crate) fn record_cause(&mut self, error: Error, at: Instant) {
         let history = self.history.get_or_insert_default();
         if let Error::Locked(lock) = &error {
             history.lock = Some(lock.clone());
@@ -174,7 +182,6 @@ impl Backoffer {
         }
         let backoff = Duration::ZERO;
         history.causes.push(Cause { at, error, backoff });
-        history.failures = history.failures.saturating_add(1);
     }
 
     /// Charges a completed delay that [`next`](Backoffer::next) returned.

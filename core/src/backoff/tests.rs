@@ -437,3 +437,13 @@ fn a_short_lock_wait_is_not_blamed_for_an_outage() {
         std::iter::repeat_with(|| back_off(&mut backoffer, RegionMiss)).find_map(Result::err);
     assert_eq!(error.map(dominant), Some(RegionMiss));
 }
+
+#[test]
+fn a_cause_with_a_backoff_after_it_counts_as_one_failure() {
+    let mut backoff = Backoffer::new(1_000, NonZeroU32::MIN);
+    let lock = locked(Duration::ZERO);
+    backoff.record_cause(lock.clone(), Instant::ZERO);
+    assert_eq!(backoff.last_cause(), Some(&lock));
+    backoff.remember(lock, Instant::ZERO);
+    assert_eq!(backoff.failures(), 1);
+}

@@ -68,10 +68,10 @@ impl Call<'_> {
         })
     }
 
-    /// Records a failure that needs no backoff, so that a timeout can report it.
+    /// Records the cause of a retry that may need no backoff, so that a timeout can report it.
     pub(crate) fn record_cause(&mut self, cause: Error) {
         let now = self.now();
-        self.backoff.remember(cause, now);
+        self.backoff.record_cause(cause, now);
     }
 
     /// Reports a backoff to the log, and its cause to the calls that wait for this one.
