@@ -29,7 +29,7 @@ pub(super) const PAGE: usize = 128;
 /// The most ranges per request (client-go: `16 * defaultRegionsPerBatch`).
 const RANGES_PER_SCAN: usize = 2048;
 /// The most bytes of their bounds. PD has a short timeout, in which a request must pass a slow link.
-const RANGE_BYTES_PER_SCAN: usize = 64 << 10;
+const RANGE_BYTES_PER_SCAN: usize = 48 << 10;
 /// The most loads that continue after their last waiter has left.
 const UNATTENDED_LOADS_MAX: usize = 32;
 /// The most concurrent reloads of regions that are still usable.

@@ -384,7 +384,7 @@ fn a_lookup_of_many_long_keys_has_small_requests() {
         let keys = (0..1000).map(|row| format!("k{row:04}{}", "_".repeat(4000)));
         assert_eq!(snapshot.batch_get(keys).await?.len(), 1000);
         let largest = largest.load(Ordering::Relaxed);
-        assert!((50_000..90_000).contains(&largest), "{largest}");
+        assert!((40_000..70_000).contains(&largest), "{largest}");
         Ok(())
     });
 }
