@@ -46,14 +46,19 @@ impl RoundClaim {
     }
 
     /// Returns whether this worker may run a round. `now` is a timestamp that only it has.
-    /// A worker that `is_failing` writes no claim.
-    pub(super) async fn take(&mut self, gc: &Collector, now: Timestamp, is_failing: bool) -> bool {
+    /// With `is_read_only`, it runs the round if the claim is free, but leaves the claim free.
+    pub(super) async fn take(
+        &mut self,
+        gc: &Collector,
+        now: Timestamp,
+        is_read_only: bool,
+    ) -> bool {
         let key = full_key(gc, self.key);
         let last = read(gc, &key).await;
         if last.is_ok_and(|last| !self.is_free(last, now)) {
             return false;
         }
-        if is_failing {
+        if is_read_only {
             return true;
         }
         // Other workers may have read the same value. Only the first of them replaces that one.

@@ -17,7 +17,7 @@ use crate::txn::timestamps::before;
 const CONCURRENCY: usize = 8;
 /// The time for which a worker whose rounds fail writes no claim. Without a limit, a fault of the
 /// cluster would leave all workers failing, and each would repeat the round every minute.
-const FAILING_TIME_MAX: Duration = Duration::from_secs(3600);
+const TIME_WITHOUT_CLAIMS: Duration = Duration::from_secs(3600);
 
 /// The state that a worker keeps from one interval to the next.
 pub(crate) struct WorkerState {
@@ -25,8 +25,9 @@ pub(crate) struct WorkerState {
     collected: Timestamp,
     /// The number of times that it has seen an unfinished round after that one.
     unfinished_count: u32,
-    /// The start of the first of its rounds that have failed in a row.
-    failing_since: Option<Timestamp>,
+    /// The start of the failed round that has begun its last time without claims. A successful round
+    /// ends that time.
+    no_claims_since: Option<Timestamp>,
     round: RoundClaim,
     takeover: RoundClaim,
 }
@@ -36,7 +37,7 @@ impl Default for WorkerState {
         WorkerState {
             collected: Timestamp::default(),
             unfinished_count: 0,
-            failing_since: None,
+            no_claims_since: None,
             round: RoundClaim::new(ROUND_KEY),
             takeover: RoundClaim::new(TAKEOVER_KEY),
         }
@@ -44,18 +45,18 @@ impl Default for WorkerState {
 }
 
 impl WorkerState {
-    /// Whether its last round has failed, unless its rounds have failed for too long.
-    fn is_failing(&self, now: Timestamp) -> bool {
-        let failing_time = self.failing_since.and_then(|since| age(since, now));
-        failing_time.is_some_and(|time| time < FAILING_TIME_MAX)
+    /// Whether it leaves the claims to other workers, because a round of its own has failed.
+    fn writes_no_claim(&self, now: Timestamp) -> bool {
+        let elapsed = self.no_claims_since.and_then(|since| age(since, now));
+        elapsed.is_some_and(|time| time < TIME_WITHOUT_CLAIMS)
     }
 
     /// Notes the end of a round that has begun at `began`.
     fn on_round_ended(&mut self, began: Timestamp, is_ok: bool) {
         if is_ok {
-            self.failing_since = None;
-        } else if !self.is_failing(began) {
-            self.failing_since = Some(began);
+            self.no_claims_since = None;
+        } else if !self.writes_no_claim(began) {
+            self.no_claims_since = Some(began);
         }
     }
 
@@ -86,7 +87,7 @@ pub(crate) async fn run_if_due(
         age: age(state.gc_safe_point, now),
     });
 
-    let is_failing = worker.is_failing(now);
+    let writes_no_claim = worker.writes_no_claim(now);
     let is_behind = is_due(state.txn_safe_point, target);
     if is_behind {
         let ranges = gc.ranges().await?;
@@ -95,7 +96,7 @@ pub(crate) async fn run_if_due(
             Err(Error::Pd { .. }) if gc.state().await?.txn_safe_point > target => return Ok(()),
             advanced => advanced?,
         };
-        if is_won(&advanced, target) && worker.round.take(gc, now, is_failing).await {
+        if is_won(&advanced, target) && worker.round.take(gc, now, writes_no_claim).await {
             // If `collect` fails, the next call of this function continues the round.
             worker.on_unfinished(state);
             return collect(gc, worker, now, &ranges, advanced).await;
@@ -119,7 +120,7 @@ pub(crate) async fn run_if_due(
         // Whoever takes that claim does not finish.
         _ => &mut worker.takeover,
     };
-    if claim.take(gc, now, is_failing).await {
+    if claim.take(gc, now, writes_no_claim).await {
         let advanced = Advanced {
             new: safe_point,
             ..Advanced::default()
@@ -193,16 +194,20 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_counts_as_failing_for_an_hour_from_its_first_failure() {
+    fn a_worker_writes_no_claim_for_an_hour_from_its_first_failure() {
         let mut worker = WorkerState::default();
-        for (minute, was_failing, is_ok) in [
+        for (minute, writes_no_claim, is_ok) in [
             (10, false, false),
             (69, true, false),
             (70, false, false),
             (71, true, true),
             (72, false, true),
         ] {
-            assert_eq!(worker.is_failing(minutes(minute)), was_failing, "{minute}");
+            assert_eq!(
+                worker.writes_no_claim(minutes(minute)),
+                writes_no_claim,
+                "{minute}"
+            );
             worker.on_round_ended(minutes(minute), is_ok);
         }
     }

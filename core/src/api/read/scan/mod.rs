@@ -56,8 +56,8 @@ use crate::txn::buffer::UndoMark;
 /// time. `into_vec` and `count` can't be continued.
 ///
 /// A scan returns the rows before a locked one, and waits for the lock only when the caller asks for
-/// the next row. A transaction's own write needs the next stored row, so it waits for that row's
-/// lock. A [`sample`](Scan::sample) waits for all locks of a page.
+/// the next row. But before it returns a transaction's buffered write, it reads the next stored row,
+/// and so may wait for that row's lock. A [`sample`](Scan::sample) waits for all locks of a page.
 ///
 /// The stream cannot tell when its consumer stops waiting, so the timeout of its next row runs from
 /// the first poll. The timeout restarts only if the stream is next polled more than 100 ms after
