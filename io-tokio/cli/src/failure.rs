@@ -25,10 +25,10 @@ pub(crate) struct AfterUndetermined(pub(crate) Failure);
 /// A raw write that has timed out could be applied after a later row of the same key.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the result of a raw write is undetermined, and it could still replace a later row of the same \
-     key; raise `--timeout`, or sort the rows by key"
+    "a raw write of key {0} has timed out, and could still replace a later row of that key; raise \
+     `--timeout`, or keep only the last row of each key"
 )]
-pub(crate) struct LateRawWrite;
+pub(crate) struct LateRawWrite(pub(crate) String);
 
 /// Ctrl-C has ended a command that cleans up first.
 #[derive(Debug, thiserror::Error)]
@@ -179,6 +179,14 @@ pub(crate) fn of_raw_write(error: tikv::Error, stats: &Stats) -> Failure {
         true => UndeterminedRawWrite(error).into(),
         false => error.into(),
     }
+}
+
+/// Whether a request of the call got no response, and so may still be executed.
+pub(crate) fn has_lost_response(stats: &Stats) -> bool {
+    let errors = stats.report().errors;
+    ["deadline", "broken", "status"]
+        .iter()
+        .any(|name| errors.contains_key(name))
 }
 
 /// Takes a closed standard output for success: the reader has seen enough, as in

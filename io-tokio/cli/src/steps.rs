@@ -1,11 +1,11 @@
 //! Continues work after a timeout, in steps that fit a slow link.
 //!
 //! A timeout does not show whether a store hangs, or a step had too many bytes. So the next step
-//! has one row, runs alone, and gets half of the time. If it fails too, the command fails. Otherwise
-//! the steps grow again while they are fast.
+//! runs alone, has one row, and gets half of that time to test the store. If it fails too, the
+//! command fails. Otherwise the steps grow again while they are fast.
 //!
-//! Abandoned requests may still take most of the link. So a step that has a row to transfer uses that
-//! time for a tiny read instead. If the store responds, the row gets a [`long_timeout`].
+//! Abandoned requests may still take most of the link. So a step whose row can be large tests the
+//! store with a tiny read first, and then gets [more time](time_after_test).
 
 use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
@@ -40,6 +40,19 @@ const LONG_TIMEOUT_MAX: Duration = Duration::from_secs(300);
 pub(crate) fn long_timeout(timeout: Duration) -> Duration {
     let multiple = timeout.saturating_mul(LONG_TIMEOUT_FACTOR);
     multiple.min(LONG_TIMEOUT_MAX).max(timeout)
+}
+
+/// Runs the `test` of a store within `test_time`, and returns the timeout for the next row. After a
+/// failed test, that is the rest of the time, in which an attempt gets the error to report.
+pub(crate) async fn time_after_test(
+    test_time: Duration,
+    test: impl Future<Output = tikv::Result<()>>,
+) -> Duration {
+    let started = Instant::now();
+    match tokio::time::timeout(test_time * 3 / 4, test).await {
+        Ok(Ok(())) => long_timeout(2 * test_time),
+        _ => test_time.saturating_sub(started.elapsed()),
+    }
 }
 
 /// The size of the steps after a timeout. No I/O, no clock.
@@ -156,23 +169,23 @@ type Permit<'a> = Either<RwLockReadGuard<'a, ()>, RwLockWriteGuard<'a, ()>>;
 impl StepRunner {
     /// Passes the first items to `step`, and returns their number and its result.
     ///
-    /// `step` must be safe to repeat. It also gets the timeout that replaces its own, if any.
+    /// `step` must be safe to repeat. After a timeout, it also gets the time for its test.
     pub(crate) async fn next_step<I, T, E: ClientFailure>(
         &self,
         items: &[I],
         size: impl Fn(&I) -> usize,
         step: impl AsyncFn(&[I], Option<Duration>) -> Result<Done<T>, E>,
     ) -> Result<(usize, T), E> {
-        let mut timeout = None;
+        let mut test_time = None;
         loop {
             let _permit = self.acquire().await?;
             let limit = self.0.limit.get();
-            let len = match timeout {
+            let len = match test_time {
                 Some(_) => items.len().min(1),
                 None => step_len(limit, items.iter().map(&size)),
             };
             let started = Instant::now();
-            let failure = match step(&items[..len], timeout).await {
+            let failure = match step(&items[..len], test_time).await {
                 Ok(Done { result, bytes }) => {
                     self.on_step(bytes, started.elapsed());
                     return Ok((len, result));
@@ -184,7 +197,7 @@ impl StepRunner {
             };
             // Under a cap, larger steps have succeeded. So the cause is a region that hangs.
             let is_capped = len > 1 && limit.is_some_and(|it| it.capped_steps > 0);
-            let is_final = timeout.is_some() || is_capped;
+            let is_final = test_time.is_some() || is_capped;
             let timed_out_at = self.0.timed_out_at.get();
             let may_have_locks = timed_out_at.is_some_and(|at| started < at + LOCKS_TIME);
             match reaction(error, is_final, may_have_locks) {
@@ -195,7 +208,7 @@ impl StepRunner {
                     let limit = StepLimit::after_failed_step(limit, bytes, waited);
                     self.0.limit.set(Some(limit));
                     self.0.timed_out_at.set(Some(Instant::now()));
-                    timeout = Some(waited / 2);
+                    test_time = Some(waited / 2);
                 }
                 Reaction::FailAll => {
                     self.give_up(error.clone());

@@ -7,7 +7,6 @@ use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use tikv::stats::Stats;
 use tikv::{Config, Error, Key, KeyRange, KeyspaceCodec, KvPair, RawClient, Snapshot, Transaction};
 use tikv::{Timestamp, TransactionClient, Ttl};
-use tokio::time::Instant;
 
 use super::batch::{Batch, Mutation, RESERVED, ROW_OVERHEAD, Row, Rows, unix_time};
 use super::comparison::Difference;
@@ -18,7 +17,7 @@ use crate::args::Args;
 use crate::background::warn;
 use crate::failure::{Failure, of_raw_write};
 use crate::scans::{Scanner, past_empty_regions};
-use crate::steps::{Done, StepRunner, long_timeout};
+use crate::steps::{Done, StepRunner, time_after_test};
 
 /// TiKV has no call that reads the TTLs of several keys.
 const TTL_READS: usize = 256;
@@ -172,20 +171,16 @@ impl Client {
         Ok(true)
     }
 
-    /// Tests the store of a key with a tiny read. If it fails, returns the rest of `test_time`, in
-    /// which a last attempt can get the error to report.
+    /// Tests the store of a key with a tiny read.
     ///
     /// The read is a scan, so it has connections of its own, and waits behind no write.
-    pub(crate) async fn test_store(&self, key: &Key, test_time: Duration) -> Result<(), Duration> {
-        let started = Instant::now();
+    pub(crate) async fn test_store(&self, key: &Key) -> tikv::Result<()> {
         // The key itself may have the lock of an abandoned write.
         let after = key.next();
         let end = after.next();
-        let read = self.is_empty(KeyRange::new(after, Some(end)));
-        match tokio::time::timeout(test_time * 3 / 4, read).await {
-            Ok(Ok(_)) => Ok(()),
-            _ => Err(test_time.saturating_sub(started.elapsed())),
-        }
+        self.is_empty(KeyRange::new(after, Some(end)))
+            .await
+            .map(drop)
     }
 
     /// The present rows of the batch's span, or of its keys if it has none.
@@ -208,10 +203,9 @@ impl Client {
         let client = self.clone();
         let read = async move |keys: &[Key], test_time: Option<Duration>| {
             let client = match (test_time, keys) {
-                (Some(time), [key]) => match client.test_store(key, time).await {
-                    Ok(()) => client.with_timeout(long_timeout(2 * time)),
-                    Err(rest) => client.with_timeout(rest),
-                },
+                (Some(time), [key]) => {
+                    client.with_timeout(time_after_test(time, client.test_store(key)).await)
+                }
                 _ => client.clone(),
             };
             let values = match &client {
@@ -243,11 +237,12 @@ impl Client {
 
     /// Writes the wanted rows and deletes the others; in one transaction, unless the data is raw.
     /// Unless it may `overwrite`, the transaction fails if a missing key exists by now. Returns the
-    /// number of written rows.
+    /// number of written rows. The requests of a raw write are counted in `stats`.
     pub(crate) async fn write(
         &self,
         differences: &[Difference],
         overwrite: bool,
+        stats: &Stats,
     ) -> Result<usize, Failure> {
         let client = match self {
             Client::Transactional(client) => {
@@ -270,7 +265,7 @@ impl Client {
             }
             Client::Raw { client, .. } => client,
         };
-        let (now, stats) = (unix_time(), Stats::new());
+        let now = unix_time();
         let (mut puts, mut deletions) = (Vec::new(), Vec::new());
         for difference in differences {
             match difference.wanted().filter(|row| !row.is_expired(now)) {
@@ -281,12 +276,12 @@ impl Client {
                 None => deletions.push(difference.key()),
             }
         }
-        let (client, count) = (client.with_stats(&stats), puts.len());
+        let (client, count) = (client.with_stats(stats), puts.len());
         let written = async {
             client.batch_put_with_expiry(puts).await?;
             client.batch_delete(deletions).await.map(|()| count)
         };
-        written.await.map_err(|error| of_raw_write(error, &stats))
+        written.await.map_err(|error| of_raw_write(error, stats))
     }
 }
 

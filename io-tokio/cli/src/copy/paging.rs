@@ -83,7 +83,7 @@ impl PageLimit {
     }
 }
 
-/// The rows of the keys that exist, in pages. `read` also gets the timeout that replaces its own.
+/// The rows of the keys that exist, in pages. After a timeout, `read` also gets the time for a test.
 pub(crate) fn get(
     keys: Vec<Key>,
     read: impl AsyncFn(&[Key], Option<Duration>) -> tikv::Result<Vec<KvPair>>,

@@ -191,6 +191,35 @@ fn a_write_of_unknown_outcome_has_its_exit_status() {
 }
 
 #[test]
+fn a_raw_import_warns_if_a_write_that_was_sent_twice_has_a_repeated_key() {
+    use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+    for (last_key, has_warning) in [("a", true), ("c", false)] {
+        let row = |key: &str, value: &str| format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}\n");
+        // The large row ends the first batch.
+        let rows = [("a", "1"), ("b", &"1".repeat(1 << 20)), (last_key, "2")];
+        let site = with_file(&rows.map(|(key, value)| row(key, value)).concat());
+        let has_lost = AtomicBool::new(false);
+        site.cluster().on_request(move |request| {
+            let is_write = request.command == "RawBatchPut" && !request.keys().is_empty();
+            let is_lost = is_write && !has_lost.swap(true, Relaxed);
+            is_lost.then_some(tikv_mock::Failure::LoseReply)
+        });
+        let import = site
+            .start("import f --raw --no-header --overwrite")
+            .exited();
+        let warnings = import.printed("error");
+        assert_eq!(
+            warnings.contains("key a was sent twice"),
+            has_warning,
+            "{warnings}"
+        );
+        import.ends(0, "");
+        site.run("import f --raw --no-header --verify");
+    }
+}
+
+#[test]
 fn rows_of_scan_are_imported_with_a_flag() {
     for raw in ["", "--raw"] {
         let source = Site::new();

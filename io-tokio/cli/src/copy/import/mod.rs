@@ -7,6 +7,7 @@
 mod conflicts;
 mod deletions;
 mod guard;
+mod late_writes;
 mod pass;
 mod writer;
 

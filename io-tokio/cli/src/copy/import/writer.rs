@@ -4,21 +4,25 @@ use std::cell::{Cell, RefCell};
 use std::mem::take;
 use std::time::Duration;
 
-use futures_util::future::{LocalBoxFuture, Shared};
+use futures_util::FutureExt;
+use futures_util::future::{LocalBoxFuture, Shared, select_ok};
+use tikv::Error;
 use tikv::error::Escaped;
-use tikv::{Error, Key};
+use tikv::stats::Stats;
 use tokio::time::{Instant, sleep};
 
+use super::late_writes::LateKeys;
 use crate::background::warn;
 use crate::copy::RETRY_DELAY;
 use crate::copy::client::Client;
 use crate::copy::comparison::{Comparison, Difference};
 use crate::copy::tally::NoConsent;
 use crate::failure::{
-    AfterUndetermined, Failure, LateRawWrite, cause, is_temporary, is_undetermined,
+    AfterUndetermined, Failure, LateRawWrite, cause, has_lost_response, is_temporary,
+    is_undetermined,
 };
 use crate::key::word;
-use crate::steps::{Done, StepRunner, long_timeout};
+use crate::steps::{Done, StepRunner, time_after_test};
 
 /// The handling of a key that was missing, but exists when it is written.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -42,9 +46,12 @@ pub(super) struct Writer<'a> {
     timeout: Duration,
     /// Whether a key can occur in several calls of [`write`](Self::write).
     pub(super) may_repeat_keys: bool,
-    /// The highest key of the raw writes without a response. Unlike a transaction, such a write
-    /// replaces a newer value when it arrives.
-    last_late_key: RefCell<Option<Key>>,
+    /// The keys of the raw writes that have timed out.
+    timed_out_keys: RefCell<LateKeys>,
+    /// The keys of the raw writes that have succeeded after an attempt without a response.
+    resent_keys: RefCell<LateKeys>,
+    /// Whether a store has passed its test after a timeout, so that the second client writes.
+    has_switched: Cell<bool>,
     writes: StepRunner,
     reads: StepRunner,
     written: Cell<u64>,
@@ -65,7 +72,9 @@ impl<'a> Writer<'a> {
             existing,
             timeout,
             may_repeat_keys: false,
-            last_late_key: RefCell::new(None),
+            timed_out_keys: RefCell::default(),
+            resent_keys: RefCell::default(),
+            has_switched: Cell::new(false),
             writes: StepRunner::default(),
             reads: StepRunner::default(),
             written: Cell::new(0),
@@ -86,16 +95,14 @@ impl<'a> Writer<'a> {
     }
 
     fn client(&self) -> &Client {
-        let second = self.second_client.peek().and_then(|it| it.as_ref().ok());
-        second.unwrap_or(&self.first_client)
+        match self.second_client.peek() {
+            Some(Ok(second)) if self.has_switched.get() => second,
+            _ => &self.first_client,
+        }
     }
 
     pub(super) async fn write(&self, differences: Vec<Difference>) -> Result<(), Failure> {
-        let may_be_replaced =
-            |it: &Difference| Some(it.key()) <= self.last_late_key.borrow().as_ref();
-        if self.may_repeat_keys && differences.iter().any(may_be_replaced) {
-            return Err(LateRawWrite.into());
-        }
+        self.check_late_writes(&differences)?;
         let was_undetermined = Cell::new(false);
         match self.write_in_steps(differences, &was_undetermined).await {
             // The exit status must report a write whose result is unknown.
@@ -164,11 +171,22 @@ impl<'a> Writer<'a> {
 
     /// Prepares the write of one row after a timeout, and returns the time for it.
     async fn prepare_retry(&self, row: &Difference, test_time: Duration) -> Duration {
-        if let Err(rest) = self.first_client.test_store(row.key(), test_time).await {
-            return rest;
+        // The old connections may have stalled, and new ones may be slow to open on a full link.
+        let on_first = self.first_client.test_store(row.key());
+        let on_second = async {
+            let second = self.second_client.clone().await?;
+            second.test_store(row.key()).await
+        };
+        let test = async {
+            select_ok([on_first.boxed_local(), on_second.boxed_local()]).await?;
+            self.has_switched.set(true);
+            Ok(())
+        };
+        let row_time = time_after_test(test_time, test).await;
+        if self.has_switched.get() {
+            _ = tokio::time::timeout(row_time / 4, self.second_client.clone()).await;
         }
-        _ = tokio::time::timeout(self.timeout, self.second_client.clone()).await;
-        long_timeout(self.timeout)
+        row_time
     }
 
     /// Writes until that succeeds or the time is over. Writing the same rows twice does no harm.
@@ -181,14 +199,20 @@ impl<'a> Writer<'a> {
         let client = self.client().with_timeout(timeout);
         let started = Instant::now();
         loop {
-            let written = client.write(differences, self.existing == Existing::Replace);
+            let stats = Stats::new();
+            let written = client.write(differences, self.existing == Existing::Replace, &stats);
             let failure = match written.await {
-                Ok(puts) => return Ok(puts),
+                Ok(puts) => {
+                    if has_lost_response(&stats) {
+                        self.note_late_write(&self.resent_keys, differences);
+                    }
+                    return Ok(puts);
+                }
                 Err(failure) => failure,
             };
             if is_undetermined(&failure) {
                 was_undetermined.set(true);
-                self.note_late_write(differences);
+                self.note_late_write(&self.timed_out_keys, differences);
             }
             if !is_temporary(&failure) || started.elapsed() + RETRY_DELAY >= timeout {
                 return Err(failure);
@@ -198,12 +222,34 @@ impl<'a> Writer<'a> {
         }
     }
 
-    fn note_late_write(&self, differences: &[Difference]) {
-        if let Client::Raw { .. } = self.first_client {
-            let highest = differences.iter().map(Difference::key).max().cloned();
-            self.last_late_key
-                .replace_with(|last| last.take().max(highest));
+    fn note_late_write(&self, keys: &RefCell<LateKeys>, differences: &[Difference]) {
+        if self.may_repeat_keys && matches!(self.first_client, Client::Raw { .. }) {
+            keys.borrow_mut()
+                .add(differences.iter().map(Difference::key));
         }
+    }
+
+    /// Fails or warns if an earlier write could still replace one of these rows.
+    fn check_late_writes(&self, differences: &[Difference]) -> Result<(), Failure> {
+        let find_in = |late: &RefCell<LateKeys>| {
+            let key = late
+                .borrow()
+                .find(differences.iter().map(Difference::key))?;
+            Some(Escaped::new(word(key)).to_string())
+        };
+        if let Some(key) = find_in(&self.timed_out_keys) {
+            return Err(LateRawWrite(key).into());
+        }
+        // Each restart of a store causes resends, and an import has to outlast that.
+        if let Some(key) = find_in(&self.resent_keys) {
+            warn(format_args!(
+                "a write of key {key} was sent twice, so a proxy could deliver it after a later row \
+                 of that key; check the result with `--verify`"
+            ));
+            // The advice covers these keys, too.
+            self.resent_keys.take();
+        }
+        Ok(())
     }
 
     /// Leaves out the missing rows that the cluster has by now, as after a lost response.

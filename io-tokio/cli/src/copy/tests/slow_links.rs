@@ -401,7 +401,7 @@ async fn an_import_finishes_in_time_if_its_connections_share_the_link() {
 #[tokio::test(start_paused = true)]
 async fn a_late_raw_write_replaces_no_later_row_of_a_successful_import() {
     let row = |index: usize, value: &str| (format!("k/{index:04}"), value.repeat(12_000));
-    for last_index in [0, 100] {
+    for last_index in [1, 0] {
         let site = SlowSite::start(Work::ImportRaw, FAST, TIMEOUT).await;
         let first = OnceLock::new();
         site.served.cluster().on_request(move |it| {
@@ -409,8 +409,8 @@ async fn a_late_raw_write_replaces_no_later_row_of_a_successful_import() {
             let is_late = is_write && first.get_or_init(Instant::now).elapsed() < secs(1);
             is_late.then_some(tikv_mock::Failure::Delay(2 * TIMEOUT))
         });
-        // The last row is in the second batch.
-        let rows = (0..100).map(|index| row(index, "1"));
+        // The last row is in the second batch. Its key is low, and is repeated or new.
+        let rows = (1..=100).map(|index| row(index, "1"));
         let lines = rows.chain([row(last_index, "2")]).map(line).collect();
         let ended = site.import(Kind::Raw, lines, "--no-header --overwrite");
         let ended = ended.await;
@@ -422,11 +422,41 @@ async fn a_late_raw_write_replaces_no_later_row_of_a_successful_import() {
         match ended {
             Ok(()) => assert!(is_stored, "{last_index}"),
             Err(failure) => {
-                assert!(last_index == 0 && is_undetermined(&failure), "{failure}");
+                assert!(last_index == 1 && is_undetermined(&failure), "{failure}");
                 assert!(message(&failure).contains("`--timeout`"), "{failure}");
             }
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_import_continues_if_only_its_old_connections_have_stalled() {
+    let site = SlowSite::start(Work::Import, FAST, TIMEOUT).await;
+    let direct = site.served.cluster().client().await.unwrap();
+    // The priority marks the requests of the first client.
+    let first = site
+        .client()
+        .await
+        .unwrap()
+        .with_priority(tikv::Priority::Low);
+    let stall = OnceLock::new();
+    site.served.cluster().on_request(move |it| {
+        let context = match it.message {
+            tikv::request::Command::Prewrite(prewrite) => {
+                stall.get_or_init(|| tikv_mock::Failure::Delay(secs(3600)));
+                prewrite.context.as_ref()?
+            }
+            tikv::request::Command::Scan(scan) => scan.context.as_ref()?,
+            _ => return None,
+        };
+        stall.get().filter(|_| context.priority != 0).cloned()
+    });
+    let second = site.client().await.unwrap();
+    let [first, second] = [first, second].map(Client::Transactional);
+    let input = piped(FAST.rows().map(line).collect::<String>()).unwrap();
+    let flags = site.flags() + " --no-header --overwrite";
+    import_with(first, second, input, &flags).await.unwrap();
+    assert_eq!(rows(&direct).await.unwrap().len(), FAST.rows);
 }
 
 #[tokio::test(start_paused = true)]
