@@ -22,14 +22,6 @@ struct UndeterminedRawWrite(tikv::Error);
 #[error("the result of a write is undetermined, and repeating it has failed: {0}")]
 pub(crate) struct AfterUndetermined(pub(crate) Failure);
 
-/// A raw write that has timed out could be applied after a later row of the same key.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "a raw write of key {0} has timed out, and could still replace a later row of that key; raise \
-     `--timeout`, or keep only the last row of each key"
-)]
-pub(crate) struct LateRawWrite(pub(crate) String);
-
 /// Ctrl-C has ended a command that cleans up first.
 #[derive(Debug, thiserror::Error)]
 #[error("interrupted")]
@@ -73,7 +65,6 @@ pub(crate) fn cause(failure: &Failure) -> Option<&tikv::Error> {
 pub(crate) fn is_undetermined(failure: &Failure) -> bool {
     failure.is::<UndeterminedRawWrite>()
         || failure.is::<AfterUndetermined>()
-        || failure.is::<LateRawWrite>()
         || failure.is::<UnfinishedWrites>()
         || cause(failure).is_some_and(tikv::Error::is_undetermined)
 }

@@ -191,7 +191,7 @@ fn a_write_of_unknown_outcome_has_its_exit_status() {
 }
 
 #[test]
-fn a_raw_import_warns_if_a_write_that_was_sent_twice_has_a_repeated_key() {
+fn a_raw_import_warns_if_a_write_without_a_response_has_a_repeated_key() {
     use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
     for (last_key, has_warning) in [("a", true), ("c", false)] {
@@ -210,7 +210,7 @@ fn a_raw_import_warns_if_a_write_that_was_sent_twice_has_a_repeated_key() {
             .exited();
         let warnings = import.printed("error");
         assert_eq!(
-            warnings.contains("key a was sent twice"),
+            warnings.contains("key a got no response"),
             has_warning,
             "{warnings}"
         );

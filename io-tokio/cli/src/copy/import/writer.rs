@@ -18,8 +18,7 @@ use crate::copy::client::Client;
 use crate::copy::comparison::{Comparison, Difference};
 use crate::copy::tally::NoConsent;
 use crate::failure::{
-    AfterUndetermined, Failure, LateRawWrite, cause, has_lost_response, is_temporary,
-    is_undetermined,
+    AfterUndetermined, Failure, cause, has_lost_response, is_temporary, is_undetermined,
 };
 use crate::key::word;
 use crate::steps::{Done, StepRunner, time_after_test};
@@ -46,10 +45,7 @@ pub(super) struct Writer<'a> {
     timeout: Duration,
     /// Whether a key can occur in several calls of [`write`](Self::write).
     pub(super) may_repeat_keys: bool,
-    /// The keys of the raw writes that have timed out.
-    timed_out_keys: RefCell<LateKeys>,
-    /// The keys of the raw writes that have succeeded after an attempt without a response.
-    resent_keys: RefCell<LateKeys>,
+    late_keys: RefCell<LateKeys>,
     /// Whether a store has passed its test after a timeout, so that the second client writes.
     has_switched: Cell<bool>,
     writes: StepRunner,
@@ -72,8 +68,7 @@ impl<'a> Writer<'a> {
             existing,
             timeout,
             may_repeat_keys: false,
-            timed_out_keys: RefCell::default(),
-            resent_keys: RefCell::default(),
+            late_keys: RefCell::default(),
             has_switched: Cell::new(false),
             writes: StepRunner::default(),
             reads: StepRunner::default(),
@@ -102,7 +97,7 @@ impl<'a> Writer<'a> {
     }
 
     pub(super) async fn write(&self, differences: Vec<Difference>) -> Result<(), Failure> {
-        self.check_late_writes(&differences)?;
+        self.warn_of_late_write(&differences);
         let was_undetermined = Cell::new(false);
         match self.write_in_steps(differences, &was_undetermined).await {
             // The exit status must report a write whose result is unknown.
@@ -201,19 +196,15 @@ impl<'a> Writer<'a> {
         loop {
             let stats = Stats::new();
             let written = client.write(differences, self.existing == Existing::Replace, &stats);
-            let failure = match written.await {
-                Ok(puts) => {
-                    if has_lost_response(&stats) {
-                        self.note_late_write(&self.resent_keys, differences);
-                    }
-                    return Ok(puts);
-                }
+            let written = written.await;
+            if written.is_err() || has_lost_response(&stats) {
+                self.note_late_write(differences);
+            }
+            let failure = match written {
+                Ok(puts) => return Ok(puts),
                 Err(failure) => failure,
             };
-            if is_undetermined(&failure) {
-                was_undetermined.set(true);
-                self.note_late_write(&self.timed_out_keys, differences);
-            }
+            was_undetermined.update(|it| it || is_undetermined(&failure));
             if !is_temporary(&failure) || started.elapsed() + RETRY_DELAY >= timeout {
                 return Err(failure);
             }
@@ -222,34 +213,27 @@ impl<'a> Writer<'a> {
         }
     }
 
-    fn note_late_write(&self, keys: &RefCell<LateKeys>, differences: &[Difference]) {
+    fn note_late_write(&self, differences: &[Difference]) {
         if self.may_repeat_keys && matches!(self.first_client, Client::Raw { .. }) {
-            keys.borrow_mut()
-                .add(differences.iter().map(Difference::key));
+            let keys = differences.iter().map(Difference::key);
+            self.late_keys.borrow_mut().add(keys);
         }
     }
 
-    /// Fails or warns if an earlier write could still replace one of these rows.
-    fn check_late_writes(&self, differences: &[Difference]) -> Result<(), Failure> {
-        let find_in = |late: &RefCell<LateKeys>| {
-            let key = late
-                .borrow()
-                .find(differences.iter().map(Difference::key))?;
-            Some(Escaped::new(word(key)).to_string())
+    /// Warns if an earlier write could still replace one of these rows. That is no failure: each
+    /// restart of a store loses responses, and an import has to outlast it.
+    fn warn_of_late_write(&self, differences: &[Difference]) {
+        let mut late_keys = self.late_keys.borrow_mut();
+        let Some(key) = late_keys.find(differences.iter().map(Difference::key)) else {
+            return;
         };
-        if let Some(key) = find_in(&self.timed_out_keys) {
-            return Err(LateRawWrite(key).into());
-        }
-        // Each restart of a store causes resends, and an import has to outlast that.
-        if let Some(key) = find_in(&self.resent_keys) {
-            warn(format_args!(
-                "a write of key {key} was sent twice, so a proxy could deliver it after a later row \
-                 of that key; check the result with `--verify`"
-            ));
-            // The advice covers these keys, too.
-            self.resent_keys.take();
-        }
-        Ok(())
+        warn(format_args!(
+            "a write of key {} got no response, so it could still replace a later row of that key; \
+             check the result in a few minutes, with `--verify` in place of `--overwrite`",
+            Escaped::new(word(key))
+        ));
+        // The advice covers the other keys, too.
+        *late_keys = LateKeys::default();
     }
 
     /// Leaves out the missing rows that the cluster has by now, as after a lost response.

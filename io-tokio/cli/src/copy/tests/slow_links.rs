@@ -399,37 +399,6 @@ async fn an_import_finishes_in_time_if_its_connections_share_the_link() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_late_raw_write_replaces_no_later_row_of_a_successful_import() {
-    let row = |index: usize, value: &str| (format!("k/{index:04}"), value.repeat(12_000));
-    for last_index in [1, 0] {
-        let site = SlowSite::start(Work::ImportRaw, FAST, TIMEOUT).await;
-        let first = OnceLock::new();
-        site.served.cluster().on_request(move |it| {
-            let is_write = it.command == "RawBatchPut";
-            let is_late = is_write && first.get_or_init(Instant::now).elapsed() < secs(1);
-            is_late.then_some(tikv_mock::Failure::Delay(2 * TIMEOUT))
-        });
-        // The last row is in the second batch. Its key is low, and is repeated or new.
-        let rows = (1..=100).map(|index| row(index, "1"));
-        let lines = rows.chain([row(last_index, "2")]).map(line).collect();
-        let ended = site.import(Kind::Raw, lines, "--no-header --overwrite");
-        let ended = ended.await;
-
-        sleep(2 * TIMEOUT).await;
-        let (key, value) = row(last_index, "2");
-        let direct = site.served.cluster().raw_client().await.unwrap();
-        let is_stored = direct.get(key).await.unwrap() == Some(value.into());
-        match ended {
-            Ok(()) => assert!(is_stored, "{last_index}"),
-            Err(failure) => {
-                assert!(last_index == 1 && is_undetermined(&failure), "{failure}");
-                assert!(message(&failure).contains("`--timeout`"), "{failure}");
-            }
-        }
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn an_import_continues_if_only_its_old_connections_have_stalled() {
     let site = SlowSite::start(Work::Import, FAST, TIMEOUT).await;
     let direct = site.served.cluster().client().await.unwrap();
