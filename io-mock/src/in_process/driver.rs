@@ -221,17 +221,20 @@ mod tests {
         let (told, counted) = (Told(told), ticks.clone());
         Io::new(&driver, "parent").spawn("ticks", |io| async move {
             let _told = told;
-            loop {
+            for _ in 0..3 {
                 let until = io.now() + Duration::from_millis(1);
                 io.sleep_until(until, Why::Heartbeat).await;
-                counted.fetch_add(1, Ordering::Relaxed);
+                counted.fetch_add(1, Ordering::Release);
             }
+            // During a call of the driver, the task could be the one that holds the last clone.
+            std::future::pending::<()>().await;
         });
         let clone = driver.clone();
         drop(driver);
-        while ticks.load(Ordering::Relaxed) < 3 {
+        while ticks.load(Ordering::Acquire) < 3 {
             thread::sleep(Duration::from_millis(1));
         }
+        assert!(ended.try_recv().is_err(), "the task has ended too early");
         drop(clone);
         assert_eq!(ended.try_recv(), Ok(()), "the thread has been waited for");
     }
