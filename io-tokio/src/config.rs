@@ -450,6 +450,14 @@ impl Config {
     }
 }
 
+/// Keeps the options that the core uses, without those of the network and of metrics. A client on
+/// another driver takes these, as one of `tikv-mock` does.
+impl From<Config> for ProtocolConfig {
+    fn from(config: Config) -> Self {
+        config.protocol()
+    }
+}
+
 /// Reads a [`Compression`] as a derived implementation does, but in any letter case.
 #[cfg(feature = "serde")]
 mod keyword {

@@ -34,9 +34,9 @@
 //! # }
 //! ```
 //!
-//! A commit can fail with [`Error::Undetermined`]: it may have taken effect, and
-//! [`settle`](TransactionClient::settle) decides that. Without TiDB, the application must run
-//! [garbage collection](gc::Gc), or the disks fill up.
+//! A commit can fail with [`Error::Undetermined`]: it may have taken effect. A client from
+//! [`with_auto_settle`](TransactionClient::with_auto_settle) finds that out by itself. Without TiDB,
+//! the application must run [garbage collection](gc::Gc), or the disks fill up.
 //!
 //! # Scan a range
 //!

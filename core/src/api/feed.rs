@@ -439,6 +439,12 @@ impl Stream for ChangeFeed {
             let is_temporary = error.is_temporary();
             let measure = Measure::Feed(FeedMeasure::Error { is_temporary });
             self.handle.driver.measure(&measure);
+            let no_changes = &mut std::iter::empty();
+            self.handle.driver.on_feed_result(no_changes, Some(error));
+        }
+        if let Some(Ok(batch)) = &next {
+            let mut changes = batch.changes.iter().map(|it| (&it.key, it.value.as_ref()));
+            self.handle.driver.on_feed_result(&mut changes, None);
         }
         match &next {
             Some(Ok(batch)) => self.checkpoint = batch.checkpoint,

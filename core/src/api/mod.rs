@@ -13,7 +13,7 @@
 //! | a get or a scan | `read/` |
 //! | a read or write of the client, without a transaction | `one_call.rs`, `transact/update.rs` |
 //! | group commit | `transact/group_commit/`, with its decisions in `crate::group` |
-//! | the outcome of an undetermined commit | `settle.rs`, `transaction/token.rs` |
+//! | the outcome of an undetermined commit | `settle.rs`, `auto_settle.rs`, `transaction/token.rs` |
 //! | a deletion of a range | `transaction/delete_range.rs`, `delete_in_batches.rs` |
 //! | a call of a transaction | `transaction/` |
 //! | the retry loop of transactions | `transact/`, `call_errors.rs` |
@@ -48,6 +48,7 @@ mod settle;
 mod delete_in_batches;
 
 mod admin;
+mod auto_settle;
 mod backoff;
 mod call_errors;
 mod connect;

@@ -87,7 +87,8 @@ impl TransactionClient {
     /// # Errors
     ///
     /// - [undetermined](crate::Error::is_undetermined): the value may be written now, later or
-    ///   never, as after [`Transaction::commit`](crate::Transaction::commit). This is not retried;
+    ///   never, as after [`Transaction::commit`](crate::Transaction::commit). This is not retried.
+    ///   See [`with_auto_settle`](Self::with_auto_settle);
     /// - [retryable](crate::Error::is_retryable): all attempts conflicted;
     /// - [`Error::Locked`](crate::Error::Locked): without a timeout, the key stayed locked for
     ///   about 85 s;

@@ -1,11 +1,62 @@
-//! `settle`, which decides an undetermined commit. The protocol is in `txn::resolver`.
+//! `settle`, which decides an undetermined commit, and the option with which calls do that
+//! themselves. The protocol is in `txn::resolver`, and the steps of the option in `auto_settle`.
+
+use std::time::Duration;
 
 use super::transaction_client::TransactionClient;
 use crate::base::{CommitToken, Error, Outcome, Result, boxed};
-use crate::call::counted;
+use crate::call::{Call, counted};
+use crate::txn::lock::verdict::TxnOutcome;
 
 /// # Undetermined commits
 impl TransactionClient {
+    /// Returns a client that [settles](Self::settle) its undetermined commits itself, for up to
+    /// `limit` each. A call that returns `Ok` has then taken effect exactly once, and its error
+    /// means that it never will, unless that error is still [`Error::Undetermined`].
+    ///
+    /// | the commit | the call |
+    /// |---|---|
+    /// | has taken effect | returns `Ok`, with the output of that run of its closure |
+    /// | has not | runs again, or fails with [`Error::DeadlineExceeded`] if its timeout has passed |
+    /// | can't be settled | fails with [`Error::Undetermined`], which has the token |
+    ///
+    /// A commit can't be settled if the cluster does not respond within `limit`, if the client is
+    /// closed, or if GC has passed the start of the transaction. The error's
+    /// [`cause`](crate::error::Undetermined::cause) says which.
+    ///
+    /// `limit` begins when the commit has become undetermined, which is usually at the call's
+    /// timeout. So **a call can take as long as its timeout and `limit` together**. Choose a limit
+    /// that covers the election of a leader, such as 30 s. Options that limit retries do not apply
+    /// within it. A limit of zero turns the option off, which is the default.
+    ///
+    /// The option applies to [`transact`](Self::transact), [`update`](Self::update),
+    /// [`put`](Self::put) and the other writes in one call, in all commit modes and with
+    /// [group commit](Self::with_group_commit). It also applies to the
+    /// [`commit`](crate::Transaction::commit) of a transaction that this client begins. That call
+    /// can't run again, and fails with [`Error::Restart`] instead.
+    ///
+    /// The client writes no further key, and sends no further request unless a commit is
+    /// undetermined. It can't settle a commit whose future you drop, or whose process crashes: see
+    /// [`commit_token`](crate::Transaction::commit_token).
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
+    /// let client = client.with_timeout(Duration::from_secs(5));
+    /// let client = client.with_auto_settle(Duration::from_secs(30));
+    /// match client.insert("order/7", "a lamp").await {
+    ///     Ok(_) => println!("placed"),
+    ///     Err(error) if error.is_undetermined() => println!("unknown after 30 s: {error}"),
+    ///     Err(error) => println!("not placed: {error}"),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use = "this returns a new client, and does not change the original"]
+    pub fn with_auto_settle(&self, limit: Duration) -> Self {
+        self.with(|call_options| call_options.auto_settle = limit)
+    }
+
     /// Returns whether a transaction is committed, and **aborts it if it is undecided**.
     ///
     /// [`Committed`](Outcome::Committed) and [`NotCommitted`](Outcome::NotCommitted) are final. Any
@@ -19,8 +70,8 @@ impl TransactionClient {
     /// second, or half of its timeout if that is less.
     ///
     /// `Committed` does not imply a write: a transaction that only locks keys can be undetermined
-    /// too. If a closure of `transact` or `update` decides what to write, keep its last decision in
-    /// a variable.
+    /// too. To get the output of a closure of `transact` or `update` as well, use
+    /// [`with_auto_settle`](Self::with_auto_settle).
     ///
     /// If a pessimistic transaction has written keys through [`buffer`](crate::Transaction::buffer)
     /// without locking them, the call may wait up to its `txn.safe_window` (2 s). If client-go
@@ -63,23 +114,29 @@ impl TransactionClient {
     ///
     /// The transaction may have been aborted. The call can be repeated.
     pub async fn settle(&self, token: &CommitToken) -> Result<Outcome> {
-        let cluster = &self.handle.cluster;
-        let services = &self.shared.read_services;
         let settle = counted!(self.handle, "settle", CLEANUP_MS, |call| {
-            token.check_origin(cluster.pd.cluster_id(), cluster.regions.codec().keyspace())?;
-            // A rollback record in the future would make all writes of its key conflict until then.
-            services
-                .check_reached(call, token.start_ts)
-                .await
-                .map_err(|error| match error {
-                    Error::InvalidArgument { message } => {
-                        Error::invalid_argument(format!("the commit token is invalid: {message}"))
-                    }
-                    other => other,
-                })?;
-            self.wait_for_shared_commit(call, token.start_ts).await;
-            services.resolver.settle(call, token).await
+            self.check_token(call, token).await?;
+            match self.shared.settle(call, token).await {
+                Ok(TxnOutcome::Committed(commit_ts)) => Ok(Outcome::Committed(commit_ts)),
+                Ok(TxnOutcome::RolledBack) => Ok(Outcome::NotCommitted),
+                Err(Error::SnapshotTooOld { .. }) => Ok(Outcome::TooOld),
+                Err(error) => Err(error),
+            }
         });
         boxed(settle).await
+    }
+
+    /// Checks a token that comes from the application.
+    async fn check_token(&self, call: &mut Call<'_>, token: &CommitToken) -> Result<()> {
+        let cluster = &self.handle.cluster;
+        token.check_origin(cluster.pd.cluster_id(), cluster.regions.codec().keyspace())?;
+        // A rollback record in the future would make all writes of its key conflict until then.
+        let services = &self.shared.read_services;
+        match services.check_reached(call, token.start_ts).await {
+            Err(Error::InvalidArgument { message }) => Err(Error::invalid_argument(format!(
+                "the commit token is invalid: {message}"
+            ))),
+            checked => checked,
+        }
     }
 }

@@ -1,15 +1,19 @@
 //! The state that the transactions and snapshots of a client share.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use crate::base::Timestamp;
+use crate::base::{CommitToken, Result, Timestamp, Why};
+use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::commit::SharedCommits;
 use crate::commit::latch::Latches;
 use crate::feed::ClientFeeds;
-use crate::group::GroupRegistry;
+use crate::group::{GroupRegistry, RESPONSE_WAIT};
+use crate::task::until;
 use crate::txn::contention::KeyTurns;
 use crate::txn::gc::barriers::Barriers;
+use crate::txn::lock::verdict::TxnOutcome;
 use crate::txn::snapshot::{ReadServices, SnapshotReader};
 
 /// The services and local queues of one client and its clones.
@@ -43,5 +47,27 @@ impl Shared {
     /// Creates a reader at `version`.
     pub(super) fn reads(&self, version: Timestamp) -> SnapshotReader {
         SnapshotReader::new(self.read_services.clone(), version)
+    }
+
+    /// The final outcome of a commit, which is rolled back unless it is committed. Fails with
+    /// `SnapshotTooOld` if GC may have removed its record.
+    pub(super) async fn settle(
+        &self,
+        call: &mut Call<'_>,
+        token: &CommitToken,
+    ) -> Result<TxnOutcome> {
+        self.wait_for_shared_commit(call, token.start_ts).await;
+        self.read_services.resolver.settle(call, token).await
+    }
+
+    /// Waits while other calls of this client wait for the shared commit of `start_ts`, which
+    /// `settle` would abort. The wait ends after [`RESPONSE_WAIT`], like that of later calls on the
+    /// commit's keys. It also leaves half of the call's time for the requests of `settle`.
+    async fn wait_for_shared_commit(&self, call: &Call<'_>, start_ts: Timestamp) {
+        let now = call.now();
+        let time_left = call.deadline().map_or(Duration::MAX, |end| end.since(now));
+        let end = now + RESPONSE_WAIT.min(time_left / 2);
+        let permit = self.shared_commits.enter(start_ts);
+        _ = until(call.io(), Some(end), Why::Response, permit.wait()).await;
     }
 }

@@ -93,6 +93,7 @@ impl TransactionClient {
     /// [`transact`](Self::transact) the timeout covers all attempts together. If it expires during
     /// a commit that may have taken effect, the call fails as
     /// [undetermined](crate::Error::is_undetermined) and the commit continues in the background.
+    /// With [`with_auto_settle`](Self::with_auto_settle), the call takes longer to find the outcome.
     ///
     /// A call keeps trying until the timeout, unless `lock_timeout` or a limit that the program has
     /// set ends it sooner. Its error names what it waited for.

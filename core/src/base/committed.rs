@@ -7,7 +7,8 @@ use super::time::Timestamp;
 #[non_exhaustive]
 pub enum CommitMode {
     /// Two-phase commit: all keys were prewritten, then the primary was committed. Also the mode of
-    /// a transaction without writes.
+    /// a transaction without writes, and of a commit that the client has
+    /// [settled](crate::TransactionClient::with_auto_settle), whose protocol is not known.
     #[default]
     TwoPhase,
     /// Async commit: every key was prewritten (client-go: `SetEnableAsyncCommit`).

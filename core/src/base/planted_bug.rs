@@ -301,6 +301,8 @@ planted_bugs! {
     SettleTrustsRollbackRecord = "settle-trusts-rollback-record",
     /// Settles a pessimistic async commit while the prewrite of an unlocked key can complete it.
     SettleTrustsUnlockedKeys = "settle-trusts-unlocked-keys",
+    /// Takes a commit that its call could not settle for one that is not committed.
+    AutoSettleAssumesRollback = "auto-settle-assumes-rollback",
     /// Keeps the locks of a blocked commit although another transaction waits for them.
     IgnoreWaiters = "ignore-waiters",
     /// Repeats an attempt that locks without a backoff, although it has not waited in TiKV.

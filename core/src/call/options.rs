@@ -49,6 +49,8 @@ pub(crate) struct CallOptions {
     pub(crate) heartbeats: bool,
     /// Whether single-key writes may share a commit.
     pub(crate) group_commit: bool,
+    /// The time for which a call settles its undetermined commit; zero if it does not.
+    pub(crate) auto_settle: Duration,
     /// Whether calls are steps of another call, which is the only one that metrics count.
     pub(crate) is_step: bool,
     /// Whether requests wait for the share of `stores.max_in_flight` that change feeds have.
@@ -115,6 +117,7 @@ impl CallOptions {
             commit_lock_timeout: None,
             heartbeats: true,
             group_commit: false,
+            auto_settle: Duration::ZERO,
             is_step: false,
             is_of_feed: false,
             transact: None,
@@ -208,6 +211,22 @@ impl CallOptions {
             fails_on_locks: true,
             ..self.clone()
         }
+    }
+
+    /// A copy for settling a commit until `end`. No other limit of the call that has committed
+    /// applies, and none of its read options.
+    pub(crate) fn for_settling(&self, end: Instant) -> Self {
+        let mut options = CallOptions {
+            timeout: None,
+            until: Some(end),
+            transact: None,
+            retries: true,
+            retry_timeout: None,
+            fails_on_locks: false,
+            ..self.clone()
+        };
+        options.set_reads(|reads| *reads = ReadOptions::default());
+        options
     }
 
     /// Changes the resource group; an empty name for none.

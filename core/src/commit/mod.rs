@@ -111,7 +111,7 @@ mod shared;
 mod validation;
 
 pub(crate) use commit_after::CommitAfter;
-pub(crate) use committer::{RunningCommit, start_commit};
+pub(crate) use committer::{RunningCommit, UnsettledLocks, start_commit};
 pub(crate) use input::{CommitInput, Purpose, token_of};
 pub(crate) use mode::AllowedModes;
 pub(crate) use mutation::{Mutations, is_sent};

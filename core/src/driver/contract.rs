@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::action::{Action, Endpoint, Rpc};
 use super::responder::Responder;
-use crate::base::{Error, Instant};
+use crate::base::{Error, Instant, Key, Timestamp, Value};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::{CallResult, Measure};
 use crate::telemetry::trace::TraceCategories;
@@ -33,6 +33,22 @@ pub trait Span: Send + Sync {
     /// The call has received a response.
     #[doc(hidden)]
     fn on_call_response(&self, _rpc: &Rpc<'_>, _response: &Response) {}
+
+    /// The call of a scan has fetched these rows, of the keys from `start` on. `version` is `None`
+    /// for a raw scan.
+    #[doc(hidden)]
+    fn on_call_rows(
+        &self,
+        _start: &Key,
+        _version: Option<Timestamp>,
+        _rows: &mut dyn Iterator<Item = (&[u8], &[u8])>,
+    ) {
+    }
+
+    /// An attempt of the call is not committed, and another one may follow. `version` is that of its
+    /// reads. `reason` describes a loss without an `error`.
+    #[doc(hidden)]
+    fn on_attempt_lost(&self, _version: Option<Timestamp>, _error: Option<&Error>, _reason: &str) {}
 
     /// The call returns. If `result` is a failure and there is no error, the failure came from the
     /// application's closure.
@@ -115,5 +131,15 @@ pub trait Driver: Send + Sync + 'static {
     /// Records a metric event, or ignores it.
     fn measure(&self, measure: &Measure<'_>) {
         let _ = measure;
+    }
+
+    /// A change feed returns a batch with these changes, or an error. For the reports of
+    /// `tikv-mock`, and not part of the API.
+    #[doc(hidden)]
+    fn on_feed_result(
+        &self,
+        _changes: &mut dyn Iterator<Item = (&Key, Option<&Value>)>,
+        _error: Option<&Error>,
+    ) {
     }
 }

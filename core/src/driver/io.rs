@@ -454,6 +454,18 @@ impl<'d> Io<'d> {
         }
     }
 
+    /// See [`Span::on_attempt_lost`].
+    pub(crate) fn on_attempt_lost(
+        &self,
+        version: Option<Timestamp>,
+        error: Option<&Error>,
+        reason: &str,
+    ) {
+        if let Some(SpanRef::Owned(span)) = &self.span {
+            span.on_attempt_lost(version, error, reason);
+        }
+    }
+
     /// As [`end`](Self::end), but only records a result for the metrics.
     pub(crate) fn end_as(&self, result: CallResult) {
         if self.result.get() == CallResult::Dropped {

@@ -138,7 +138,8 @@ impl TransactionClient {
     /// # Errors
     ///
     /// - [undetermined](Error::is_undetermined): the last decision may be committed now, later or
-    ///   never. This is not retried, since the change could be applied twice;
+    ///   never. This is not retried, since the change could be applied twice. See
+    ///   [`with_auto_settle`](Self::with_auto_settle);
     /// - [`Error::Locked`]: another transaction kept the key locked;
     /// - any other, such as for a key or value that is too large: nothing is written.
     ///
@@ -191,7 +192,7 @@ impl TransactionClient {
             if let Some(grouped) = &mut grouped
                 && grouped.has_queue()
             {
-                match Box::pin(update_in_group(grouped, io, change)).await? {
+                match Box::pin(update_in_group(self, grouped, io, change)).await? {
                     GroupOutcome::Updated(updated) => return Ok(Ok(updated)),
                     GroupOutcome::ClosureFailed(error) => return Ok(Err(error)),
                     GroupOutcome::RunAlone => {}
@@ -232,6 +233,7 @@ impl TransactionClient {
 
 /// Runs an update as a member of groups.
 async fn update_in_group<E>(
+    client: &TransactionClient,
     call: &mut GroupedCall<'_>,
     io: &Io<'_>,
     change: &Mutex<impl FnMut(Option<Bytes>) -> Result<Update, E>>,
@@ -240,25 +242,37 @@ async fn update_in_group<E>(
         return Ok(GroupOutcome::RunAlone);
     };
     let mut last_run = None;
-    let committed = loop {
+    let ended = loop {
         match member.next_step().await {
             MemberStep::Run {
                 value: previous,
                 is_committed,
             } => {
+                if last_run.is_some() {
+                    io.on_attempt_lost(None, None, "its group has made another attempt");
+                }
                 let returned = change.lock()(previous.clone());
                 // A closure that has failed writes nothing.
                 let to_commit = returned.as_ref().map_or(Update::Keep, Update::clone);
                 last_run = Some(returned.map(|decision| ClosureRun { previous, decision }));
                 // A call that has read a committed value and writes nothing needs no commit.
                 if is_committed && matches!(to_commit, Update::Keep) {
-                    break Committed::default();
+                    break Ok(Committed::default());
                 }
                 member.decide(to_commit.into_write());
             }
-            MemberStep::Alone => return Ok(GroupOutcome::RunAlone),
-            MemberStep::Done(result) => break result?,
+            MemberStep::Alone => {
+                if last_run.is_some() {
+                    io.on_attempt_lost(None, None, "it has left its group");
+                }
+                return Ok(GroupOutcome::RunAlone);
+            }
+            MemberStep::Done(ended) => break ended,
         }
+    };
+    drop(member);
+    let Some(committed) = client.result_in_group(io, ended).await? else {
+        return Ok(GroupOutcome::RunAlone);
     };
     Ok(match last_run {
         Some(Ok(run)) => GroupOutcome::Updated(run.into_updated(committed)),

@@ -163,7 +163,7 @@ impl Transaction {
     }
 
     /// The reader of the read timestamp.
-    pub(super) fn reader(&self) -> Arc<SnapshotReader> {
+    pub(in crate::api) fn reader(&self) -> Arc<SnapshotReader> {
         self.inner.reads.lock().reader.clone()
     }
 

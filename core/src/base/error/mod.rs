@@ -86,7 +86,8 @@ pub enum Error {
     /// read right afterwards does not settle the outcome.
     ///
     /// To learn the outcome of a commit, pass its [token](Undetermined::token) to
-    /// [`settle`](crate::TransactionClient::settle).
+    /// [`settle`](crate::TransactionClient::settle). A client from
+    /// [`with_auto_settle`](crate::TransactionClient::with_auto_settle) has already tried that.
     #[doc(alias = "ErrResultUndetermined")]
     Undetermined(Box<Undetermined>),
     /// A region, a store or PD could not serve the call within its backoff budget.

@@ -22,7 +22,7 @@ const ABORT_GRACE: Duration = Duration::from_millis(500);
 
 /// Signals to a commit that its caller has stopped waiting before the end.
 pub(super) struct CallerGuard {
-    committer: Arc<Committer>,
+    pub(super) committer: Arc<Committer>,
     has_result: bool,
 }
 

@@ -2,6 +2,7 @@
 
 mod assertions;
 mod async_recovery;
+mod auto_settling;
 mod background_work;
 mod commit_after;
 mod failures;

@@ -16,7 +16,7 @@ use super::source::{Part, PartRows, ScanSource};
 use super::timer::UNPOLLED;
 use crate::api::runtime::Runtime;
 use crate::backoff::budget;
-use crate::base::{Error, Instant, Mutex, OnDrop, Result, boxed};
+use crate::base::{Error, Instant, Key, Mutex, OnDrop, Result, boxed};
 use crate::call::{Call, CallOptions, RowLimit, counted};
 use crate::dispatch::ScanCursor;
 use crate::driver::{Driver, Io};
@@ -114,8 +114,12 @@ impl Fetcher {
                 }
             });
             let mut row_limit = cursor.row_limit;
+            let traced = io.span().map(|span| (span, start_of(&cursor)));
             let fetched = source.page(&mut call, cursor, part, requests).await;
             std::mem::forget(on_cancel);
+            if let (Some((span, start)), Ok(fetched)) = (traced, &fetched) {
+                span.on_call_rows(&start, source.version(), &mut fetched.page.iter());
+            }
             let fetched = fetched.map_err(|error| error.advising(requests.advice()));
             if let Err(error) = &fetched {
                 // The call has not seen the timeouts of parts, nor those of reads of values.
@@ -254,6 +258,15 @@ impl Fetcher {
             arrived_at,
             result: Mutex::new(result),
         }
+    }
+}
+
+/// The bound at which the scan continues. The end of all keys is the empty key, as in requests.
+fn start_of(cursor: &ScanCursor) -> Key {
+    if cursor.reverse {
+        cursor.rest.end().cloned().unwrap_or_default()
+    } else {
+        cursor.rest.start().clone()
     }
 }
 

@@ -65,9 +65,14 @@ impl ScanSource {
         }
     }
 
+    /// The timestamp of its reads; `None` for raw keys.
+    pub(super) fn version(&self) -> Option<Timestamp> {
+        self.reads().map(SnapshotReader::version)
+    }
+
     /// Whether the stored rows are the same whenever they are read.
     pub(super) fn is_repeatable(&self, options: &CallOptions) -> bool {
-        let version = self.reads().map_or(Timestamp::MAX, |it| it.version());
+        let version = self.version().unwrap_or(Timestamp::MAX);
         version != Timestamp::MAX && options.reads.isolation == Isolation::Snapshot
     }
 

@@ -215,6 +215,13 @@ impl TxnAttempts<'_> {
             members.on_lost(loss.error.as_ref());
         }
         txn.abandon();
+        let reason = match loss.reason {
+            LossReason::Yielded => "another call of its client has the turn on a key",
+            _ => "another transaction has written or locked a key",
+        };
+        let version = Some(txn.reader().version());
+        self.io
+            .on_attempt_lost(version, loss.error.as_ref(), reason);
 
         let mut attempt = LostAttempt {
             uses_start_ts: txn.is_start_ts_read(),

@@ -5,17 +5,17 @@ mod member;
 mod task;
 
 use std::slice;
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
 pub(super) use self::member::GroupedCall;
+use crate::api::auto_settle::auto_settle;
 use crate::api::transaction::WriteIntent;
 use crate::api::transaction_client::TransactionClient;
-use crate::base::{Committed, Result, Timestamp, Why, boxed};
-use crate::call::{Call, counted};
-use crate::group::{MemberStep, MemberWork, RESPONSE_WAIT};
-use crate::task::until;
+use crate::base::{Committed, Error, Result, boxed};
+use crate::call::counted;
+use crate::driver::Io;
+use crate::group::{MemberStep, MemberWork};
 use crate::txn::buffer::KeyWrite;
 
 /// # Group commit
@@ -67,7 +67,10 @@ impl TransactionClient {
                 && let Some(member) = call.join(io, MemberWork::Write(value.clone())).await?
                 && let MemberStep::Done(ended) = member.next_step().await
             {
-                return ended;
+                drop(member);
+                if let Some(committed) = self.result_in_group(io, ended).await? {
+                    return Ok(committed);
+                }
             }
             let committed = boxed(self.retry_writes(io, writes, WriteIntent::Overwrite)).await?;
             call.count_alone(committed);
@@ -75,18 +78,19 @@ impl TransactionClient {
         }))
     }
 
-    /// Waits while other calls of this client wait for the shared commit of `start_ts`, which
-    /// `settle` would abort. The wait ends after [`RESPONSE_WAIT`], like that of later calls on the
-    /// commit's keys. It also leaves half of the call's time for the requests of `settle`.
-    pub(in crate::api) async fn wait_for_shared_commit(
+    /// The result of a call whose group has `ended`, after it has left the queue. `None` if the
+    /// call has settled the group's commit as not committed, and has time to run alone.
+    pub(super) async fn result_in_group(
         &self,
-        call: &Call<'_>,
-        start_ts: Timestamp,
-    ) {
-        let now = call.now();
-        let time_left = call.deadline().map_or(Duration::MAX, |end| end.since(now));
-        let end = now + RESPONSE_WAIT.min(time_left / 2);
-        let permit = self.shared.shared_commits.enter(start_ts);
-        _ = until(call.io(), Some(end), Why::Response, permit.wait()).await;
+        io: &Io<'_>,
+        ended: Result<Committed>,
+    ) -> Result<Option<Committed>> {
+        let Err(Error::Undetermined(commit)) = ended else {
+            return ended.map(Some);
+        };
+        match boxed(auto_settle(io, &self.handle, &self.shared, commit, None)).await {
+            Err(Error::Restart { .. }) => Ok(None),
+            settled => settled.map(Some),
+        }
     }
 }

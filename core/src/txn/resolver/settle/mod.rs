@@ -12,7 +12,7 @@ use tikv_proto::kvrpcpb::CheckTxnStatusRequest;
 use super::LockResolver;
 use super::cleanup::Cleanups;
 use super::status::status_error;
-use crate::base::{BackoffKind, CommitToken, Error, Key, Outcome, Result, Timestamp, boxed};
+use crate::base::{BackoffKind, CommitToken, Error, Key, Result, Timestamp, boxed};
 use crate::call::Call;
 use crate::plant;
 use crate::routing::CachedRegion;
@@ -23,31 +23,37 @@ use crate::txn::lock::verdict::TxnOutcome;
 
 impl LockResolver {
     /// The final outcome of a transaction. It is rolled back unless it is committed.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::SnapshotTooOld`] if GC may have removed the record of its commit.
     pub(crate) async fn settle(
         self: &Arc<Self>,
         call: &mut Call<'_>,
         token: &CommitToken,
-    ) -> Result<Outcome> {
+    ) -> Result<TxnOutcome> {
         plant!(boxed(planted::settle(self, call, &token.primary, token.start_ts)).await);
         let txn = token.start_ts;
         let (decided, locked_keys) = self.decide(call, token).await?;
-        let outcome = match decided {
-            TxnOutcome::Committed(commit_ts) => Outcome::Committed(commit_ts),
-            // TiKV also reports a rollback if GC has removed the commit record. GC advances the
-            // safe point before it removes records. So a safe point that is loaded after the
-            // response shows whether GC may have removed this record.
-            TxnOutcome::RolledBack => match self.cluster.pd.gc_state(call).await? {
-                state if state.txn_safe_point >= txn => return Ok(Outcome::TooOld),
-                _ => Outcome::NotCommitted,
-            },
-        };
+        // TiKV also reports a rollback if GC has removed the commit record. GC advances the safe
+        // point before it removes records. So a safe point that is loaded after the response shows
+        // whether GC may have removed this record.
+        if decided == TxnOutcome::RolledBack {
+            let safe_point = self.cluster.pd.gc_state(call).await?.txn_safe_point;
+            if safe_point >= txn {
+                return Err(Error::SnapshotTooOld {
+                    start_ts: txn,
+                    safe_point,
+                });
+            }
+        }
 
         let mut cleanups = Cleanups::default();
         for key in locked_keys {
             cleanups.add_key(txn, decided, key);
         }
         self.clean_up_later(call, "resolve_async_commit", cleanups);
-        Ok(outcome)
+        Ok(decided)
     }
 
     /// The outcome according to the stores, with the keys that are known to be still locked.

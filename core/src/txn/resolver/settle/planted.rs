@@ -4,9 +4,10 @@ use tikv_proto::kvrpcpb::{Action, BatchRollbackRequest};
 
 use super::{LockResolver, status_request};
 use crate::base::planted_bug::{Bug, planted};
-use crate::base::{Key, Outcome, Result, Timestamp};
+use crate::base::{Key, Result, Timestamp};
 use crate::call::Call;
 use crate::routing::CachedRegion;
+use crate::txn::lock::verdict::TxnOutcome;
 
 /// Reports a transaction as not committed after the wrong request, or without the safe point.
 /// `None` continues with the right steps.
@@ -15,7 +16,7 @@ pub(super) async fn settle(
     call: &mut Call<'_>,
     primary: &Key,
     txn: Timestamp,
-) -> Option<Result<Outcome>> {
+) -> Option<Result<TxnOutcome>> {
     let mut request = status_request(primary, txn);
     let skips_pd = planted(Bug::SettleSkipsSafePoint) || planted(Bug::SettleTrustsRollbackRecord);
     if planted(Bug::SettleLeavesNoRecord) || planted(Bug::SettleByBatchRollback) {
@@ -57,5 +58,5 @@ pub(super) async fn settle(
             .ok()?
             .txn_safe_point
             < txn;
-    is_above_safe_point.then_some(Ok(Outcome::NotCommitted))
+    is_above_safe_point.then_some(Ok(TxnOutcome::RolledBack))
 }
