@@ -32,7 +32,7 @@ use crate::start_versions::{no_member, no_store};
 /// | to | call |
 /// |---|---|
 /// | choose stores, regions, keyspaces or versions | [`builder`](Self::builder) |
-/// | connect a client | [`client`](Self::client), `raw_client`, `in_keyspace` |
+/// | connect a client | [`client`](Self::client), `raw_client`, `in_keyspace`, `with_client_config` |
 /// | prepare or check data | [`put`](Self::put), `get`, `leave_lock`, `assert_no_locks` |
 /// | change regions | [`split_at`](Self::split_at), `merge_at`, `move_leader_of` |
 /// | cause an outage | [`stop_leader_of`](Self::stop_leader_of), `stop_pd`, `lag_followers_of` |
@@ -64,6 +64,8 @@ pub struct Cluster {
     pub(crate) host: Arc<dyn Host>,
     /// The keyspace of its clients, and of the keys that its methods take.
     keyspace: Option<Keyspace>,
+    /// The options that the test has chosen for its clients.
+    config: Option<Arc<ProtocolConfig>>,
     /// The servers that [`serve`](Cluster::serve) has started.
     #[cfg(feature = "serve")]
     pub(crate) servers: Arc<tokio::sync::OnceCell<Arc<dyn Any + Send + Sync>>>,
@@ -77,10 +79,8 @@ pub(crate) trait Host: Any + Send + Sync {
     /// The driver of a new client.
     fn new_driver(self: Arc<Self>) -> Arc<dyn Driver>;
 
-    /// The configuration of new clients.
-    fn client_config(&self) -> ProtocolConfig {
-        ProtocolConfig::default()
-    }
+    /// Changes the configuration of a new client.
+    fn adjust_config(&self, _config: &mut ProtocolConfig) {}
 
     /// Moves the clock of the cluster forward.
     fn advance_time(&self, by: Duration);
@@ -96,6 +96,7 @@ impl Cluster {
         Cluster {
             host,
             keyspace: None,
+            config: None,
             #[cfg(feature = "serve")]
             servers: Arc::default(),
         }
@@ -132,10 +133,48 @@ impl Cluster {
         cluster
     }
 
-    /// Returns the configuration of new clients: their keyspace, and in a simulation the options
-    /// that the seed has drawn. Change it to connect a client on a [`driver`](Self::driver).
+    /// Returns a handle of this cluster whose clients have `config`, which can be the `tikv::Config`
+    /// of production. Its options for the network, such as TLS, have no effect. If it names a
+    /// keyspace, the handle is [in that keyspace](Self::in_keyspace).
+    ///
+    /// In a simulation, the seed still varies the sizes of pages and batches, and the time to live
+    /// of locks, unless `config` has other values than the defaults for them.
+    ///
+    /// ```
+    /// use tikv_mock::{Cluster, ProtocolConfig, Result};
+    ///
+    /// async fn a_large_value_is_refused() -> Result<()> {
+    ///     let mut config = ProtocolConfig::default();
+    ///     config.txn.max_entry_bytes = 100;
+    ///     let client = Cluster::start().with_client_config(config).client().await?;
+    ///     assert!(client.put("k", vec![0; 200]).await.is_err());
+    ///     Ok(())
+    /// }
+    /// # pollster::block_on(a_large_value_is_refused()).unwrap();
+    /// ```
+    ///
+    /// # Panics
+    ///
+    /// There is no keyspace with the name in `config`.
+    #[must_use = "this returns a new handle, and does not change the original"]
+    pub fn with_client_config(&self, config: impl Into<ProtocolConfig>) -> Cluster {
+        let config = config.into();
+        let mut cluster = self.clone();
+        match &config.keyspace {
+            Some(Keyspace::Name(name)) => cluster = self.in_keyspace(name),
+            Some(id) => cluster.keyspace = Some(id.clone()),
+            None => {}
+        }
+        cluster.config = Some(Arc::new(config));
+        cluster
+    }
+
+    /// Returns the configuration of new clients: their keyspace, the options of
+    /// [`with_client_config`](Self::with_client_config), and in a simulation those that the seed has
+    /// drawn. Change it to connect a client on a [`driver`](Self::driver).
     pub fn client_config(&self) -> ProtocolConfig {
-        let mut config = self.host.client_config();
+        let mut config = self.config.as_deref().cloned().unwrap_or_default();
+        self.host.adjust_config(&mut config);
         config.keyspace = self.keyspace.clone();
         config
     }

@@ -64,6 +64,8 @@ pub(crate) mod attempts;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod constant_total;
 #[cfg(any(test, feature = "workloads"))]
+pub(crate) mod exactly_once;
+#[cfg(any(test, feature = "workloads"))]
 pub(crate) mod feed;
 mod ground_truth;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
@@ -86,6 +88,7 @@ pub(crate) mod settled;
 pub(crate) mod shared_commits;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod txn_outcome;
+pub(crate) mod unprotected_reads;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod write_skew;
 

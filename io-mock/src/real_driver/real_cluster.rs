@@ -30,8 +30,8 @@ use crate::sim::runtime::executor::HaltReason;
 use crate::sim::{Failure, Fault, Faults, RunLimits, Sim};
 use crate::workload::{RecordedClient, Workload};
 
-/// Workloads that need nothing of the simulated cluster. [`Workload::Serializable`] and
-/// [`Workload::GroupCommit`] are others.
+/// Workloads that need nothing of the simulated cluster. [`Workload::Serializable`],
+/// [`Workload::GroupCommit`] and [`Workload::ExactlyOnce`] are others.
 pub const WORKLOADS: [Workload; 4] = [
     Workload::TxnRegister,
     Workload::Mixed,
@@ -53,7 +53,7 @@ const TICK: Duration = Duration::from_millis(50);
 /// One run of a workload. The cluster must have no data, and no other client that writes.
 #[derive(Clone, Debug)]
 pub struct Round {
-    /// One of [`WORKLOADS`], [`Workload::Serializable`] or [`Workload::GroupCommit`].
+    /// One of [`WORKLOADS`], or of the others that its documentation names.
     pub workload: Workload,
     /// Draws the options of the clients, and their calls.
     pub seed: u64,

@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use super::false_alarms;
 use super::state::SimState;
 use super::trace::call_log::CallEnding;
 use super::trace::call_log::excerpt::excerpt;
@@ -17,6 +18,7 @@ pub(super) struct ApplicationReport {
     faults: Vec<String>,
     calls: Vec<String>,
     cluster: String,
+    hints: Vec<String>,
 }
 
 /// Completes the log of calls of a run that has ended, adds it to the timeline, and returns it.
@@ -43,12 +45,14 @@ pub(super) fn finish_log(state: &mut SimState) -> Option<Vec<LogLine>> {
 }
 
 impl ApplicationReport {
-    /// The report of a run that has failed with this `message`.
-    pub(super) fn of(state: &SimState, log: &[LogLine], message: &str) -> Self {
+    /// The report of a run that has failed with this `message`. `is_own` is set if the application
+    /// or its test has found the failure, and not a check of the simulator.
+    pub(super) fn of(state: &SimState, log: &[LogLine], message: &str, is_own: bool) -> Self {
         ApplicationReport {
             faults: describe_faults(state),
             calls: excerpt(log, message),
             cluster: describe_cluster(state),
+            hints: false_alarms::hints(state, is_own),
         }
     }
 }
@@ -110,6 +114,10 @@ impl fmt::Display for ApplicationReport {
                 writeln!(f, "    {line}")?;
             }
         }
-        writeln!(f, "  cluster: {}", self.cluster)
+        writeln!(f, "  cluster: {}", self.cluster)?;
+        for hint in &self.hints {
+            writeln!(f, "  hint: {hint}")?;
+        }
+        Ok(())
     }
 }

@@ -1,13 +1,17 @@
 //! The handle of a running simulation: clients, time, tasks, faults and checkers.
 
 use std::cell::RefCell;
+use std::ops::DerefMut;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use send_wrapper::SendWrapper;
 use tikv_core::driver::Instant;
-use tikv_core::{JoinHandle, KeyRange, Keyspace, RawClient, Result, Runtime, TransactionClient};
+use tikv_core::{
+    JoinHandle, KeyRange, Keyspace, ProtocolConfig, RawClient, Result, Runtime, TransactionClient,
+};
 
 use crate::address_book::Node;
 use crate::check::{self, CheckResult, GroundTruth};
@@ -32,6 +36,7 @@ use crate::sim::trace::coverage::CoveragePoint;
 /// | [`cluster`](Self::cluster) | returns the [`Cluster`] of unit tests |
 /// | [`client`](Self::client) | returns a client whose calls are recorded for the checks |
 /// | [`process`](Self::process) | runs code with a client, and may pause or crash both |
+/// | [`with_client_config`](Self::with_client_config) | gives those clients your configuration |
 /// | [`race`](Self::race) | starts the faults, and runs a task several times at once |
 /// | [`start_faults`](Self::start_faults) | only starts them |
 /// | [`stop_faults`](Self::stop_faults) | ends them, and repairs the cluster |
@@ -77,6 +82,13 @@ impl Drop for Entered {
     fn drop(&mut self) {
         CURRENT.set(self.0.take());
     }
+}
+
+/// Makes a future `Send`, for the tasks of a simulation, which all have one thread. The compiler
+/// can't prove that of a future with an async closure that borrows (rust-lang/rust#138207).
+pub(super) fn on_this_thread<T>(future: impl Future<Output = T>) -> impl Future<Output = T> + Send {
+    let mut future = SendWrapper::new(Box::pin(future));
+    std::future::poll_fn(move |cx| future.deref_mut().as_mut().poll(cx))
 }
 
 /// A dropped call is polled at most so often.
@@ -135,6 +147,33 @@ impl Sim {
     /// The simulated cluster, with the same methods as in unit tests.
     pub fn cluster(&self) -> &Cluster {
         &self.cluster
+    }
+
+    /// Returns a handle of this simulation whose clients and processes have `config`, which can be
+    /// the `tikv::Config` of production. See [`Cluster::with_client_config`].
+    ///
+    /// ```
+    /// # let simulation = tikv_mock::Simulation::new("the_service_has_its_timeout").runs(2);
+    /// simulation.run(async |sim| {
+    ///     let mut config = tikv_mock::ProtocolConfig::default();
+    ///     config.timeout = Some(std::time::Duration::from_secs(5));
+    ///     let sim = sim.with_client_config(config);
+    ///     sim.start_faults();
+    ///     let _ = sim.process("service", async |client| client.put("k", "v").await).await;
+    ///     Ok(())
+    /// });
+    /// ```
+    ///
+    /// # Panics
+    ///
+    /// `config` names a keyspace that [`Simulation::keyspace`](crate::Simulation::keyspace) has not
+    /// created.
+    #[must_use = "this returns a new handle, and does not change the original"]
+    pub fn with_client_config(&self, config: impl Into<ProtocolConfig>) -> Sim {
+        Sim {
+            cluster: self.cluster.with_client_config(config),
+            ..self.clone()
+        }
     }
 
     /// Creates the driver of a new client. Its operations are not recorded.
@@ -267,7 +306,7 @@ impl Sim {
     }
 
     /// Allows [competing transactions](Fault::CompetingTxns) to write new values. By default they
-    /// write the values that are there, so that they do not disturb the application.
+    /// only cause conflicts and waits for locks.
     pub fn allow_competing_writes(&self) {
         self.shared.lock().faults.competing_writes_allowed = true;
     }
@@ -336,6 +375,7 @@ impl Sim {
     /// In [`simulate`](crate::simulate), it then waits as [`stop_faults`](Self::stop_faults) does.
     pub async fn faults_ended(&self) {
         self.cluster_repaired().await;
+        self.shared.lock().faults.has_awaited_end = true;
         let keyspaces = self.shared.lock().faults.full_recovery.clone();
         if let Some(keyspaces) = keyspaces {
             self.wait_for_recovery(&keyspaces).await;
@@ -351,7 +391,11 @@ impl Sim {
             }
             None => !self.shared.lock().tso_ahead_of_clock(),
         };
-        while self.faults_active() || !is_repaired() {
+        let has_stuck_commit = || {
+            let state = self.shared.lock();
+            state.faults.stuck_commits.is_any_stuck(state.now)
+        };
+        while self.faults_active() || has_stuck_commit() || !is_repaired() {
             self.sleep(LOOK_AGAIN).await;
         }
     }
@@ -364,7 +408,15 @@ impl Sim {
     }
 
     /// Starts the faults, runs `tasks` instances of `task` concurrently, and returns all results.
-    pub async fn race<T>(&self, tasks: usize, task: impl AsyncFn(usize) -> T) -> Vec<T> {
+    pub fn race<T>(
+        &self,
+        tasks: usize,
+        task: impl AsyncFn(usize) -> T,
+    ) -> impl Future<Output = Vec<T>> + Send {
+        on_this_thread(self.run_race(tasks, task))
+    }
+
+    async fn run_race<T>(&self, tasks: usize, task: impl AsyncFn(usize) -> T) -> Vec<T> {
         self.start_faults();
         let mut rng = self.rng("race");
         let mut futures: Vec<_> = (0..tasks).map(|number| Box::pin(task(number))).collect();

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tikv_core::TransactionClient;
 
 use super::client_id::ClientId;
-use super::context::Sim;
+use super::context::{Sim, on_this_thread};
 use super::fault_plan::aims::Moment;
 use super::runtime::driver::SimDriver;
 use super::runtime::panics::{drop_ignoring_panics, is_unwinding};
@@ -56,6 +56,28 @@ impl Sim {
     /// });
     /// ```
     ///
+    /// With the feature `tokio`, each process can be a task:
+    ///
+    /// ```
+    /// # #[cfg(feature = "tokio")]
+    /// # tikv_mock::Simulation::new("workers_survive_crashes").runs(2).run(async |sim| {
+    /// sim.start_faults();
+    /// let mut workers = tokio::task::JoinSet::new();
+    /// for name in ["ann", "bob"] {
+    ///     let sim = sim.clone();
+    ///     workers.spawn(async move {
+    ///         sim.process(name, async |client| {
+    ///             sim.log(|| format!("{name} starts"));
+    ///             client.put(name, "done").await
+    ///         })
+    ///         .await
+    ///     });
+    /// }
+    /// workers.join_all().await;
+    /// # Ok(())
+    /// # });
+    /// ```
+    ///
     /// # State and clients
     ///
     /// Create the state of the process inside `main`. Variables that `main` captures survive a
@@ -63,6 +85,7 @@ impl Sim {
     ///
     /// Clients that `main` connects belong to the process too, such as a
     /// [`raw_client`](Self::raw_client) or one of `tikv-client-compat`. A captured client does not.
+    /// [`with_client_config`](Self::with_client_config) configures the client of `main`.
     ///
     /// # Tasks
     ///
@@ -73,10 +96,11 @@ impl Sim {
     /// | tokio's `JoinSet` | runs, but gets no responses | aborted with the set |
     /// | `tokio::spawn` | runs, but gets no responses | runs, but its calls never return |
     ///
-    /// tokio offers no way to stop the tasks of a process. They can't reach the cluster through
-    /// its clients after a crash, but they can notice closed channels and their own timeouts.
-    /// Clients that they connect themselves do not belong to the process. A task that is not
-    /// dropped keeps its values, such as the guard of a mutex, until the run ends.
+    /// tokio offers no way to stop the tasks of a process, so [`simulate`](crate::simulate) warns of
+    /// them. They can't reach the cluster through its clients after a crash, but they can notice
+    /// closed channels and their own timeouts. Clients that they connect themselves do not belong
+    /// to the process. A task that is not dropped keeps its values, such as the guard of a mutex,
+    /// until the run ends.
     ///
     /// After a crash, panics are ignored in the destructors of `main`, and in tokio tasks that have
     /// sent a request with a client of the process. In other tokio tasks they fail the run.
@@ -91,7 +115,15 @@ impl Sim {
     /// # Dropping the future
     ///
     /// Ends the process as a crash does, without a restart.
-    pub async fn process<T>(
+    pub fn process<T>(
+        &self,
+        name: &str,
+        main: impl AsyncFnMut(TransactionClient) -> T,
+    ) -> impl Future<Output = T> + Send {
+        on_this_thread(self.run_process(name, main))
+    }
+
+    async fn run_process<T>(
         &self,
         name: &str,
         mut main: impl AsyncFnMut(TransactionClient) -> T,

@@ -7,6 +7,7 @@ use tikv_core::{Result, TransactionClient};
 
 use super::context::Sim;
 use super::state::faults::keyspace::ENABLING_NOTICED;
+use crate::handle::Cluster;
 
 /// The interval of checks whether locks have expired.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -55,9 +56,13 @@ impl Sim {
 
     /// Connects one client for each keyspace of the run, or one for a run without keyspaces.
     pub(crate) async fn clients_of(&self, keyspaces: &[String]) -> Result<Vec<TransactionClient>> {
-        let others = keyspaces.iter().skip(1);
-        let others = others.map(|name| self.cluster().in_keyspace(name).client_config());
-        let configs = Vec::from_iter([self.cluster().client_config()].into_iter().chain(others));
+        // The cluster of this handle may have the application's configuration.
+        let cluster = Cluster::on(self.shared.clone());
+        let config_of = |name: &String| cluster.in_keyspace(name).client_config();
+        let mut configs = Vec::from_iter(keyspaces.iter().map(config_of));
+        if configs.is_empty() {
+            configs.push(cluster.client_config());
+        }
         let mut clients = Vec::new();
         for config in configs {
             let driver = self.driver();

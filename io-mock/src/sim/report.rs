@@ -19,6 +19,9 @@ use crate::sim::trace::call_log::lines::LogLine;
 use crate::sim::trace::coverage::Coverage;
 use crate::sim::trace::recorder::Stats;
 
+/// The rule of a run whose body has returned an error.
+pub(crate) const APPLICATION_FAILED: &str = "the application failed";
+
 /// The summary of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -118,6 +121,11 @@ impl FailureKind {
         FailureKind::Panic(panics::message(panic))
     }
 
+    /// Whether the application or its test has found the failure, and not a check of the simulator.
+    pub(crate) fn is_own(&self) -> bool {
+        matches!(self.rule(), "panic" | APPLICATION_FAILED)
+    }
+
     /// Advice for the panics with which tokio rejects code in a simulation.
     fn hint(&self) -> Option<&'static str> {
         let FailureKind::Panic(text) = self else {
@@ -191,9 +199,10 @@ impl Failure {
             FailureKind::Panic(message) => panics::location_of(message),
             _ => None,
         };
+        let report = |calls| ApplicationReport::of(state, calls, &kind.to_string(), kind.is_own());
         Failure {
             location,
-            application: calls.map(|calls| ApplicationReport::of(state, calls, &kind.to_string())),
+            application: calls.map(report),
             kind,
             report: Report::of(state),
             at: state.now,

@@ -43,6 +43,7 @@ pub struct SeededRun {
     calm: bool,
     allows_tokio: bool,
     is_gc_abrupt: bool,
+    rewrites_values: bool,
     has_unpolled_futures: bool,
     /// `None` unless the run is one of `simulate`.
     plan: Option<ApplicationPlan>,
@@ -67,6 +68,7 @@ impl SeededRun {
             calm: false,
             allows_tokio: true,
             is_gc_abrupt: false,
+            rewrites_values: false,
             has_unpolled_futures: false,
             plan: None,
             event_log: None,
@@ -186,6 +188,14 @@ impl SeededRun {
         self
     }
 
+    /// Sets whether competing transactions commit the values that are there already. That tests the
+    /// client's reads with the locks of committed transactions.
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) fn rewriting_values(mut self, on: bool) -> Self {
+        self.rewrites_values = on;
+        self
+    }
+
     /// Sets whether the callers of a built-in workload keep futures that they do not poll.
     #[cfg(any(test, feature = "workloads"))]
     pub(crate) fn unpolled_futures(mut self, on: bool) -> Self {
@@ -193,9 +203,9 @@ impl SeededRun {
         self
     }
 
-    /// Draws faults for an application, which end within `fault_duration`, and logs its calls. The
-    /// allowed faults must be set before.
-    pub(crate) fn for_application(mut self, fault_duration: Duration) -> Self {
+    /// Draws faults for an application, which end within `fault_duration` if there is one, and logs
+    /// its calls. The allowed faults must be set before.
+    pub(crate) fn for_application(mut self, fault_duration: Option<Duration>) -> Self {
         let allowed = self.allowed.unwrap_or(Faults::none());
         self.plan = Some(ApplicationPlan::draw(
             &mut self.config,
@@ -324,6 +334,7 @@ impl SeededRun {
         recorder.timeline = self.timeline.is_some().then(HtmlTimeline::default);
         let mut state = SimState::new(config, cluster, recorder);
         state.faults.is_gc_abrupt = self.is_gc_abrupt;
+        state.faults.rewrites_values = self.rewrites_values;
         state.faults.has_unpolled_futures = self.has_unpolled_futures;
         if let Some(plan) = &self.plan {
             state.follow_application(plan);

@@ -11,7 +11,7 @@ use crate::check::CheckResult;
 use crate::check::settled::Settlements;
 use crate::sim::client_id::ClientId;
 use crate::sim::context::Sim;
-use crate::sim::fault_plan::list::Faults;
+use crate::sim::fault_plan::list::{Fault, Faults};
 use crate::sim::lock_expiry::{LockExpiry, held_locks};
 use crate::sim::reported_locks::ReportedLocks;
 use crate::sim::runtime::driver::SimDriver;
@@ -33,6 +33,13 @@ impl Sim {
         state.config.faults.faults() == Faults::none()
             && state.network.real_cluster.is_none()
             && upgrade.is_none_or(|upgrade| upgrade.targets.is_empty())
+    }
+
+    /// Whether clients or their futures may be paused in this run.
+    pub(crate) fn may_pause(&self) -> bool {
+        let state = self.shared.lock();
+        state.faults.has_unpolled_futures
+            || state.config.faults.faults().contains(Fault::ClientPause)
     }
 
     /// The timing and the limits of the servers.

@@ -1,12 +1,15 @@
 //! Simulation tests: one body over many seeds, each checked, the first failure made small.
 
 mod progress;
+mod warnings;
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::File;
+use std::io::Write;
 use std::str::FromStr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use std::{env, io, thread};
 
@@ -14,10 +17,12 @@ use futures_util::future::LocalBoxFuture;
 use tikv_core::{KeyRange, Result};
 
 use self::progress::Progress;
+use self::warnings::{Observations, stops_at_stuck_commit};
 use crate::check::{CheckResult, Violation};
 use crate::sim::runtime::panics::{install_hook, quietly};
 use crate::sim::{
-    Failure, FailureKind, FaultEvent, RunLimits, SeededRun, Sim, Simulation, shrink_fault_events,
+    APPLICATION_FAILED, Failure, FailureKind, FaultEvent, RunLimits, SeededRun, Sim, Simulation,
+    shrink_fault_events,
 };
 
 /// Runs `body` with 200 seeds on all cores, under random faults in virtual time.
@@ -52,17 +57,31 @@ use crate::sim::{
 /// | lost commit | an acknowledged commit exists, at the timestamp that was returned |
 /// | committed but reported failed | a transaction that was reported as failed is not committed |
 /// | inconsistent snapshot | a read returns exactly the commits at or below its timestamp |
-/// | lost update | two transactions that write one key do not overlap |
+/// | lost update | two transactions that write one key do not overlap; a lock counts as the start |
 /// | leftover lock | once faults have ended, every lock can be resolved |
 /// | lost raw write, stale raw read, not linearizable | raw calls on one key are linearizable |
 /// | nothing to check | the run has a client of the simulation, and faults were started |
+///
+/// # Warnings
+///
+/// A test that passes prints a warning to stderr in each of these cases, with what to change:
+///
+/// - No commit has ended as undetermined.
+/// - The body has returned or unwrapped the error of a commit that
+///   [`Fault::UndeterminedCommit`](crate::Fault::UndeterminedCommit) has hit. That ends the run
+///   without its checks, but does not fail it.
+/// - A [process](Sim::process) has worked in tokio tasks, which can't be paused.
+/// - A pessimistic transaction has read a key without a lock, and has overwritten a newer value.
+///   Only you know whether that has lost an update.
 ///
 /// # tokio
 ///
 /// With the feature `tokio`, the body runs on a current-thread runtime of its own, and
 /// `tokio::time` shows the virtual time in whole milliseconds. `std::time` does not: for times that
-/// you store, use PD's clock, as in `txn.start_timestamp().physical_ms()`. Code that must not
-/// depend on tokio takes its sleeps and tasks from `client.runtime()`, which needs no feature.
+/// you store, use PD's clock, as in `txn.start_timestamp().physical_ms()`. That clock can jump
+/// ahead of tokio's, with [`Fault::Gc`](crate::Fault::Gc) by ten minutes, so do not compare the
+/// two. Code that must not depend on tokio takes its sleeps and tasks from `client.runtime()`,
+/// which needs no feature.
 ///
 /// - A panic in a task fails the run, even if the task is not awaited or catches it. A panic hook
 ///   notices it, so a hook that you set later must call the previous one.
@@ -131,6 +150,9 @@ pub fn simulate_with_error<E: fmt::Display>(
 /// The body of a test, without its type: the search is compiled once, not for each test.
 type Body<'a> = &'a (dyn Fn(Sim) -> LocalBoxFuture<'a, CheckResult> + Sync);
 
+/// The warnings of a test that has passed, or the report of its failure.
+type Verdict = Result<Vec<String>, String>;
+
 /// The number of times that a failed run is repeated. A failure that depends on one random choice
 /// between two passes as repeatable once in 2 to this power.
 const REPETITIONS: u32 = 10;
@@ -145,9 +167,9 @@ const NOT_REPEATABLE: &str = "\n  This run does not repeat: something outside th
     `spawn_blocking`.";
 
 /// Printed after that if tokio is not seeded.
-const SEED_TOKIO: &str = "\n  tokio is the likely cause: it picks at random among the ready \
-    branches of `select!` and the receivers of a `watch`. To let the seed decide, set \
-    RUSTFLAGS=\"--cfg tokio_unstable\" and run the test again.";
+const SEED_TOKIO: &str = "\n  If the program uses tokio's `select!` or `watch`, that is \
+    another possible cause: they pick at random among branches and receivers. To let the seed \
+    decide, set RUSTFLAGS=\"--cfg tokio_unstable\" and run the test again.";
 
 impl Simulation {
     /// Runs `body` with every seed.
@@ -173,46 +195,55 @@ impl Simulation {
         let body = &body;
         let body: Body<'_> = &|sim| {
             // The alternate form includes the causes of an `anyhow::Error`.
-            let failed = |error| Violation::new("the application failed", format!("{error:#}"));
+            let failed = |error| Violation::new(APPLICATION_FAILED, format!("{error:#}"));
             Box::pin(async move { body(sim).await.map_err(failed) })
         };
-        let failure = match variable("TIKV_SIM_SEED") {
+        let ended = match variable("TIKV_SIM_SEED") {
             Some(repeat) => outside_of_runtimes(|| self.replay(repeat, body)),
             None => self.search(body),
         };
-        if let Some(failure) = failure {
-            panic!("{failure}");
+        for warning in ended.unwrap_or_else(|report| panic!("{report}")) {
+            // Tests do not capture this `stderr`, so the line is shown although the test passes.
+            let line = format!("simulation {}: warning: {warning}\n", self.name);
+            let _ = io::stderr().write_all(line.as_bytes());
         }
     }
 
-    /// Repeats one run, and returns the report of its failure.
-    fn replay(&self, Repeat { seed, events }: Repeat, body: Body<'_>) -> Option<String> {
+    /// Repeats one run. Returns its warnings, or the report of its failure.
+    fn replay(&self, Repeat { seed, events }: Repeat, body: Body<'_>) -> Verdict {
         let limits = self.limits(events);
         // With tokio's own random choices, it may pass by chance.
         let runs = if TOKIO_IS_UNSEEDED { REPETITIONS } else { 1 };
-        let failure = (0..runs).find_map(|_| {
+        let mut observed = Observations::default();
+        for _ in 0..runs {
             let page = variable::<String>("TIKV_SIM_HTML").map(|path| {
                 File::create(&path).unwrap_or_else(|error| panic!("TIKV_SIM_HTML={path}: {error}"))
             });
             // Prints the panic of the run as well, with its source location.
-            self.run_once(seed, &limits, Detail::Notes { page }, body)
-                .err()
-        });
-        failure.map(|failure| failure.to_string())
+            let ended = self.run_once(seed, &limits, Detail::Notes { page }, body);
+            observed = ended.map_err(|failure| failure.to_string())?;
+        }
+        Ok(observed.warnings_of_one_run(self))
     }
 
-    /// Runs every seed, and returns the report of the smallest failure of the first that fails.
-    fn search(&self, body: Body<'_>) -> Option<String> {
+    /// Runs every seed. Returns the warnings, or the report of the smallest failure of the first
+    /// seed that fails.
+    fn search(&self, body: Body<'_>) -> Verdict {
         let runs = variable("TIKV_SIM_RUNS").unwrap_or(self.runs);
         assert!(runs > 0, "a simulation needs at least one run");
         let limits = self.limits(None);
         // Tests do not capture this `stderr`.
         Progress::report(&self.name, PROGRESS_INTERVAL, io::stderr(), |progress| {
             let run = |seed, limits: &RunLimits, detail| self.run_once(seed, limits, detail, body);
-            let tracked = |seed| progress.track(seed, || run(seed, &limits, Detail::Calls));
-            let (seed, failure) = first_failure(runs, tracked)?;
+            let observed = Mutex::new(Observations::default());
+            let lock = || observed.lock().unwrap_or_else(PoisonError::into_inner);
+            let observe = |seed| run(seed, &limits, Detail::Calls).map(|it| lock().add(it));
+            let tracked = |seed| progress.track(seed, || observe(seed));
+            let Some((seed, failure)) = first_failure(runs, tracked) else {
+                return Ok(lock().warnings(self, runs));
+            };
             let again = |limits: &RunLimits, detail| quietly(|| run(seed, limits, detail).err());
-            Some(outside_of_runtimes(|| report(limits, failure, again)))
+            Err(outside_of_runtimes(|| report(limits, failure, again)))
         })
     }
 
@@ -229,7 +260,7 @@ impl Simulation {
         limits: &RunLimits,
         detail: Detail,
         body: Body<'_>,
-    ) -> Result<(), Box<Failure>> {
+    ) -> Result<Observations, Box<Failure>> {
         let events = limits.fault_events.clone();
         let repeat = Repeat { seed, events };
         let mut run = self
@@ -246,16 +277,32 @@ impl Simulation {
             .for_application(self.fault_duration)
             .start_without_faults()
             .replay_command(format!("TIKV_SIM_SEED={repeat} cargo test {}", self.name));
+        let mut observed = Observations::default();
+        let mut shared = None;
         let result = run.try_execute(|runner, sim| {
+            shared = Some(sim.shared.clone());
             sim.shared.lock().logs_notes = logs_notes;
             sim.shared.lock().faults.full_recovery = Some(self.keyspaces.clone());
             if let Err(violation) = runner.run(body(sim.clone()))? {
                 return Ok(Err(violation));
             }
             runner.end_application();
-            runner.run(check(&sim, &self.keyspaces))
+            let checked = runner.run(check(&sim, &self.keyspaces));
+            observed = Observations::of(&sim.shared.lock());
+            checked
         });
-        result.map(drop)
+        let Err(failure) = result else {
+            return Ok(observed);
+        };
+        let is_stopped = shared.is_some_and(|shared| {
+            let faults = &shared.lock().faults;
+            faults.stuck_commits.has_failed_call
+                && stops_at_stuck_commit(&failure.kind, faults.has_awaited_end)
+        });
+        if is_stopped {
+            return Ok(Observations::of_stopped(&failure));
+        }
+        Err(failure)
     }
 }
 
@@ -427,6 +474,7 @@ fn variable<T: FromStr<Err: fmt::Display>>(name: &str) -> Option<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sim::{Fault, Faults};
     use std::panic;
     use tikv_core::TransactionClient;
 
@@ -472,7 +520,7 @@ mod tests {
         let test = Simulation::new("name");
         let body: Body<'_> = &|sim| Box::pin(async move { Ok(body(sim).await?) });
         let again = quietly(|| test.replay(Repeat { seed, events }, body));
-        assert_eq!(again, Some(text));
+        assert_eq!(again, Err(text));
     }
 
     #[test]
@@ -481,7 +529,93 @@ mod tests {
         let body: Body<'_> =
             &|_| Box::pin(async move { panic!("{}", thread::current().id() == test) });
         let replay = || quietly(|| Simulation::new("name").replay(repeat, body));
-        assert!(outside_of_runtimes(replay).unwrap().contains("panic: true"));
+        let report = outside_of_runtimes(replay).unwrap_err();
+        assert!(report.contains("panic: true"));
+    }
+
+    /// The warnings of a test that has to pass.
+    fn warnings(test: Simulation, body: impl AsyncFn(Sim) -> Result<()> + Sync) -> String {
+        let body = &body;
+        let body: Body<'_> = &|sim| {
+            let failed =
+                |error: tikv_core::Error| Violation::new(APPLICATION_FAILED, error.to_string());
+            Box::pin(async move { body(sim).await.map_err(failed) })
+        };
+        test.search(body).unwrap().join("\n")
+    }
+
+    fn with_only(fault: Fault) -> Simulation {
+        let faults = Faults::none().with(fault);
+        Simulation::new("name").runs(12).faults(faults)
+    }
+
+    #[test]
+    fn a_test_without_undetermined_commits_is_told_what_to_change() {
+        let body = async |sim: Sim| {
+            let client = sim.client().await?;
+            sim.race(8, async |n| client.put(n.to_string(), "v").await)
+                .await;
+            Ok(())
+        };
+        let stuck = with_only(Fault::UndeterminedCommit);
+        assert_eq!(warnings(stuck.clone(), body), "");
+        for (test, advice) in [
+            (with_only(Fault::Split), "Allow `Fault::UndeterminedCommit`"),
+            (stuck.fault_duration(Duration::from_secs(5)), "a timeout"),
+        ] {
+            let warnings = warnings(test, body);
+            assert!(warnings.contains(advice), "{warnings}");
+        }
+    }
+
+    #[test]
+    fn a_run_that_returns_the_error_of_a_stuck_commit_is_a_warning() {
+        let warnings = warnings(with_only(Fault::UndeterminedCommit), async |sim| {
+            let client = sim.client().await?;
+            let puts = sim.race(8, async |n| client.put(n.to_string(), "v").await.map(drop));
+            puts.await.into_iter().collect()
+        });
+        assert!(warnings.contains("runs have stopped at"), "{warnings}");
+    }
+
+    #[test]
+    fn an_overwrite_after_a_plain_read_is_a_warning_unless_the_key_was_read_with_its_lock() {
+        for reads_again in [false, true] {
+            let test = Simulation::new("name").runs(2).faults(Faults::none());
+            let warnings = warnings(test, async |sim| {
+                let client = sim.client().await?;
+                let txn = client.begin_pessimistic().await?;
+                txn.get("count").await?;
+                client.put("count", "1").await?;
+                if reads_again {
+                    txn.get_for_update("count").await?;
+                }
+                txn.put("count", "2").await?;
+                txn.commit().await.map(drop)
+            });
+            let expected =
+                "possible lost update in seed 0: a pessimistic transaction has read \"count\"";
+            assert_eq!(warnings.contains(expected), !reads_again, "{warnings}");
+        }
+    }
+
+    #[test]
+    #[cfg(feature = "tokio")]
+    fn a_process_that_spawns_tokio_tasks_is_a_warning() {
+        for is_tokio in [false, true] {
+            let warnings = warnings(with_only(Fault::ClientPause).runs(2), async |sim| {
+                sim.start_faults();
+                let main = async |client: TransactionClient| {
+                    if is_tokio {
+                        tokio::spawn(async {}).await.unwrap();
+                    }
+                    client.runtime().spawn(async {}).await
+                };
+                sim.process("worker", main).await
+            });
+            let expected = "the process \"worker\" works in tokio tasks";
+            assert_eq!(warnings.contains(expected), is_tokio, "{warnings}");
+        }
     }
 
     #[test]

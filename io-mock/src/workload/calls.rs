@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tikv_core::driver::Instant;
+use tikv_core::error::Undetermined;
 use tikv_core::{Error, ErrorKind, Result};
 
 use super::errors::{Called, Given};
@@ -24,7 +25,7 @@ use crate::check::Violation;
 use crate::cluster::version::Feature;
 use crate::sim::runtime::driver::FAILURES_ON_THREAD;
 use crate::sim::state::faults::etcd;
-use crate::sim::{ClientId, CoveragePoint, Sim, SimDriver};
+use crate::sim::{ClientId, CoveragePoint, Fault, Sim, SimDriver};
 
 /// Awaits `receiver.method(..)`, which returns a `Result`, for a [`Caller`]. Options of a builder
 /// may follow.
@@ -75,6 +76,8 @@ pub(super) struct Caller {
     given: Given,
     has_retries: bool,
     retry_timeout: Option<Duration>,
+    /// The limit of `with_auto_settle`.
+    settle_limit: Duration,
 }
 
 impl Caller {
@@ -94,6 +97,7 @@ impl Caller {
             given: Given::Nothing,
             has_retries: true,
             retry_timeout: None,
+            settle_limit: Duration::ZERO,
         }
     }
 
@@ -117,6 +121,14 @@ impl Caller {
     pub(super) fn with_retry_timeout(self, limit: Duration) -> Self {
         Caller {
             retry_timeout: Some(limit),
+            ..self
+        }
+    }
+
+    /// Returns the caller of a client with this value of `with_auto_settle`.
+    pub(super) fn with_auto_settle(self, settle_limit: Duration) -> Self {
+        Caller {
+            settle_limit,
             ..self
         }
     }
@@ -152,8 +164,12 @@ impl Caller {
                 Some(result) => result,
                 None => counting.await,
             };
-            if let Some((client, timeout)) = self.timeout {
-                self.sim.check_timeout(client, method.1, began, timeout);
+            // The limit for settling begins when the call notices its timeout, which a pause delays.
+            if let Some((client, timeout)) = self.timeout
+                && (self.settle_limit.is_zero() || !self.sim.may_pause())
+            {
+                let longest = timeout + self.settle_limit;
+                self.sim.check_timeout(client, method.1, began, longest);
             }
             match &result {
                 Ok(_) => self.sim.note_call(method),
@@ -193,6 +209,9 @@ impl Caller {
                 }
                 "supported feature refused"
             }
+            Error::Undetermined(commit) if !self.may_stay_undetermined(commit, began) => {
+                "commit left undetermined"
+            }
             Error::Undetermined(commit) if call.commits() => match commit.token() {
                 Some(token) => {
                     return self
@@ -226,6 +245,22 @@ impl Caller {
         };
         let detail = format!("`{}::{}` failed: {error}", call.receiver, call.name);
         self.sim.report(Violation::new(rule, detail));
+    }
+
+    /// Whether a call that `began` then has a documented reason not to have settled its commit.
+    fn may_stay_undetermined(&self, commit: &Undetermined, began: Instant) -> bool {
+        match commit.cause {
+            _ if self.settle_limit.is_zero() => true,
+            Error::DeadlineExceeded(_) => self.sim.now() >= began + self.settle_limit,
+            Error::SnapshotTooOld { safe_point, .. } => safe_point >= commit.start_ts,
+            Error::Closed => self
+                .sim
+                .config()
+                .faults
+                .faults()
+                .contains(Fault::ClientCrash),
+            _ => false,
+        }
     }
 
     fn check_count(&self, call: Called, error: Option<&Error>, counted: u64) {

@@ -8,6 +8,8 @@
 //!   the attempts that run under locks.
 //! - `combined`: combine all calls of transactions, also at once, dropped and with short timeouts.
 //!   Checks: each result agrees with a model; calls end in time.
+//! - `exactly_once`: increments and puts on clients that settle their commits. Checks: a call that
+//!   succeeds has taken effect once, and one that fails has not, unless it could not settle.
 //! - `feed`: change feeds beside writers of every commit mode. Checks: each batch equals the
 //!   committed history; errors have a cause; after the faults each feed passes the last commit.
 //! - `gc`: collect garbage beside writers, old snapshots and long transactions. Checks: a barrier
@@ -90,6 +92,7 @@ mod calls;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod combined;
 mod errors;
+mod exactly_once;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod feed;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
@@ -207,6 +210,7 @@ workloads! {
     SickServer = sick_server, "sick-server";
     SideEffects = side_effects, "side-effects";
     SlowWork = slow_work, "slow-work";
+    ExactlyOnce = exactly_once, "exactly-once";
 }
 
 /// The shortest time to live of locks in runs without faults, as a time and as a number of the
@@ -352,6 +356,7 @@ impl Workload {
             .limits(&limits)
             .without_tokio()
             .with_abrupt_gc()
+            .rewriting_values(self != Workload::ExactlyOnce)
             .start_without_faults()
             .split_keys(self.split_keys())
             .configure(|config| self.configure(config, timing))
@@ -363,8 +368,11 @@ impl Workload {
     }
 
     /// The faults that the workload can survive.
-    fn survives(self, faults: Faults) -> Faults {
+    fn survives(self, allowed: Faults) -> Faults {
+        // The other workloads get their undetermined commits from short timeouts.
+        let faults = allowed.without(Fault::UndeterminedCommit);
         match self {
+            Workload::ExactlyOnce => allowed,
             // Competing transactions do not take the lock that guards a queue's items.
             Workload::Queues => faults.without(Fault::CompetingTxns),
             // The workload collects garbage by itself.

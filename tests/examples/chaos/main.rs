@@ -15,10 +15,11 @@
 //! It starts its own servers on loopback, and touches no other process. Each round runs one
 //! workload on the emptied cluster. It ends with 0 if all rounds have passed, and otherwise with 1.
 //!
-//! The workload is `txn-register`, `mixed`, `bank`, `append`, `serializable` or `group-commit`,
-//! with a change feed. Six tasks share three clients, on four threads. Meanwhile a store and a
-//! member of PD are killed or paused for up to 12 s at a time, and a link to a server fails for up
-//! to 20 s. GC runs beside `serializable`. Depending on the seed, clients crash and drop calls.
+//! The workload is `txn-register`, `mixed`, `bank`, `append`, `serializable`, `group-commit` or
+//! `exactly-once`, with a change feed. Six tasks share three clients, on four threads. Meanwhile a
+//! store and a member of PD are killed or paused for up to 12 s at a time, and a link to a server
+//! fails for up to 20 s. GC runs beside `serializable`. Depending on the seed, clients crash and
+//! drop calls.
 //!
 //! The clients connect through TCP proxies. Their link to one server at a time is cut, silenced, or
 //! blocked in one direction, while the servers still reach each other. In `group-commit`, two of
@@ -147,9 +148,11 @@ struct Args {
 }
 
 fn workloads() -> impl Iterator<Item = Workload> {
-    WORKLOADS
-        .into_iter()
-        .chain([Workload::Serializable, Workload::GroupCommit])
+    WORKLOADS.into_iter().chain([
+        Workload::Serializable,
+        Workload::GroupCommit,
+        Workload::ExactlyOnce,
+    ])
 }
 
 fn parse_workload(name: &str) -> Result<Workload> {

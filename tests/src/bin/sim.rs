@@ -59,9 +59,10 @@ struct Options {
     /// Inputs of the fuzz target `simulation`, in place of seeds. Each describes a whole run.
     #[arg(long, num_args = 1.., value_name = "FILE", conflicts_with_all = DRAWN_BY_SEEDS)]
     input: Vec<PathBuf>,
-    /// admin, append, bank, busy-keys, combined, feed, gc, group-commit, healing, mixed,
-    /// pipelined-load, progress, queues, raw-register, replica-reads, scans, serializable, sick-server,
-    /// side-effects, slow-work, txn-register or write-skew; or `all`, for each seed of each workload.
+    /// admin, append, bank, busy-keys, combined, exactly-once, feed, gc, group-commit, healing,
+    /// mixed, pipelined-load, progress, queues, raw-register, replica-reads, scans, serializable,
+    /// sick-server, side-effects, slow-work, txn-register or write-skew; or `all`, for each seed of
+    /// each workload.
     #[arg(long, default_value = "bank", value_parser = workloads)]
     workload: WorkloadList,
     /// Allow only these faults, by name, separated by commas.

@@ -99,6 +99,7 @@ const FAULTS: &[(Fault, &[Fault], CoveragePoint)] = &[
         &[],
         CoveragePoint::KeyspaceDisabled,
     ),
+    (Fault::UndeterminedCommit, &[], CoveragePoint::CommitStuck),
 ];
 
 pub(super) fn every_fault_alone_is_survived_and_covered() {

@@ -1,10 +1,11 @@
 //! An application for `tikv-client` and tokio runs unchanged in the simulator.
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use tikv_client::{Backoff, Config, Error, Key, RawClient, Result, Transaction};
 use tikv_client::{TransactionClient, TransactionOptions};
-use tikv_mock::Simulation;
+use tikv_mock::{Fault, Faults, Simulation};
 use tikv_tests::kit::add_rule;
 
 use super::key;
@@ -257,4 +258,38 @@ fn a_lock_is_kept_alive_for_more_than_an_hour() {
         leader.rollback().await.unwrap();
         Ok(())
     });
+}
+
+/// Increments a counter in one transaction.
+async fn increment(client: &TransactionClient) -> Result<()> {
+    let options = TransactionOptions::new_optimistic().drop_check(tikv_client::CheckLevel::None);
+    let mut txn = client.begin_with_options(options).await?;
+    let count = txn.get(key("count")).await?.map_or(0, |it| balance(&it));
+    txn.put(key("count"), (count + 1).to_string()).await?;
+    txn.commit().await.map(drop)
+}
+
+#[test]
+fn a_retry_after_any_error_counts_twice_unless_the_native_client_settles() {
+    for settles in [false, true] {
+        let counted_twice = AtomicBool::new(false);
+        let faults = Faults::none().with(Fault::UndeterminedCommit);
+        let simulation = Simulation::new("a_retry_after_any_error").faults(faults);
+        simulation.runs(12).run_with_error(async |sim| {
+            let mut client = connect(Config::default()).await?;
+            if settles {
+                let native = sim.client().await.unwrap();
+                client = native.with_auto_settle(Duration::from_secs(30)).into();
+            }
+            sim.start_faults();
+            for _ in 0..6 {
+                while increment(&client).await.is_err() {}
+            }
+            sim.stop_faults().await;
+            let count = balance(&sim.cluster().get("count").unwrap());
+            counted_twice.fetch_or(count != 6, Relaxed);
+            Ok::<_, Error>(())
+        });
+        assert_eq!(counted_twice.into_inner(), !settles);
+    }
 }

@@ -1,7 +1,10 @@
-//! The checks of `simulate` pass correct programs that use the less common calls.
+//! `simulate` passes correct programs, or its report says why it may be wrong.
 
-use tikv::{KeyRange, Result};
-use tikv_mock::{Faults, Sim, Simulation};
+use tikv::{KeyRange, Result, TransactionClient};
+use tikv_mock::{Fault, Faults, Sim, Simulation};
+use tikv_tests::searches::calm::SECOND;
+
+use crate::applications::failure;
 
 fn passes(body: impl AsyncFn(Sim) -> Result<()> + Sync) {
     Simulation::new("false_alarms")
@@ -33,4 +36,86 @@ fn a_range_may_be_erased() {
         assert_eq!(client.snapshot().await?.get("table/1").await?, None);
         Ok(())
     });
+}
+
+#[test]
+fn a_feed_has_no_change_of_a_competing_transaction() {
+    let faults = Faults::none().with(Fault::CompetingTxns);
+    let simulation = Simulation::new("false_alarms").runs(12).faults(faults);
+    simulation.run(async |sim| {
+        let client = sim.client().await?;
+        let start = client.current_timestamp().await?;
+        sim.start_faults();
+        for value in ["new", "paid"] {
+            for key in ["order/1", "order/2"] {
+                client.put(key, value).await?;
+                sim.sleep(SECOND).await;
+            }
+        }
+        sim.stop_faults().await;
+        let end = client.current_timestamp().await?;
+        let mut feed = client
+            .watch(KeyRange::prefix("order/"))
+            .after(start)
+            .await?;
+        let mut changes = 0;
+        while feed.checkpoint() < end {
+            changes += feed.try_next().await?.unwrap().changes.len();
+        }
+        assert_eq!(changes, 4);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_test_that_expects_no_errors_survives_a_commit_that_outlasts_the_retries() {
+    let faults = Faults::none().with(Fault::UndeterminedCommit);
+    let simulation = Simulation::new("false_alarms").runs(12).faults(faults);
+    simulation.run(async |sim| {
+        let client = sim.client().await?;
+        let write_and_read = async |index| {
+            let key = format!("key/{index}");
+            client.put(key.as_str(), "v").await?;
+            client.get(key).await.map(drop)
+        };
+        sim.race(4, write_and_read).await.into_iter().collect()
+    });
+}
+
+#[test]
+fn a_report_names_a_jump_of_the_clock_as_a_likely_cause() {
+    let report = failure(async |sim| {
+        let client = sim.client().await?;
+        let first = client.current_timestamp().await?;
+        sim.start_faults();
+        sim.sleep(SECOND * 10).await;
+        if let Ok(last) = client.current_timestamp().await {
+            assert!(last.physical_ms() - first.physical_ms() < 300_000);
+        }
+        Ok(())
+    });
+    assert!(report.contains("`Fault::Gc` moves PD's clock"), "{report}");
+}
+
+#[test]
+fn a_report_names_a_task_that_has_outlived_its_crash_as_the_likely_cause() {
+    let report = failure(async |sim| {
+        sim.start_faults();
+        let main = async |client: TransactionClient| {
+            let (sender, mut rows) = tokio::sync::mpsc::channel(1);
+            tokio::spawn(async move {
+                for row in 0..4 {
+                    sender.send(row).await.expect("the writer reads all rows");
+                }
+            });
+            while let Some(row) = rows.recv().await {
+                _ = client.put(format!("row/{row}"), "v").await;
+            }
+        };
+        sim.process("importer", main).await;
+        Ok(())
+    });
+    for part in ["\"importer\" has crashed", "The panic is in a tokio task"] {
+        assert!(report.contains(part), "{report}");
+    }
 }

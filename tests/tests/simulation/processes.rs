@@ -145,3 +145,32 @@ fn a_client_on_a_driver_causes_no_false_alarm() {
                 .collect::<Result<(), Error>>()
         });
 }
+
+#[test]
+fn a_process_that_borrows_runs_in_a_tokio_task_with_the_configuration_of_production() {
+    let simulation = Simulation::new("processes")
+        .runs(2)
+        .keyspace("a")
+        .keyspace("b");
+    simulation.faults(Faults::none()).run(async |sim| {
+        let mut config = tikv::Config::default();
+        config.keyspace = Some("b".into());
+        config.txn.max_entry_bytes = 100;
+        let configured = sim.with_client_config(config);
+        let mut tasks = tokio::task::JoinSet::new();
+        tasks.spawn(async move {
+            let process = configured.process("writer", async |client| {
+                configured.sleep(SECOND).await;
+                let refused = client.put("large", vec![0; 200]).await.unwrap_err();
+                assert_eq!(refused.kind(), tikv::ErrorKind::TooLarge);
+                client.put("k", "v").await
+            });
+            process.await
+        });
+        tasks.join_next().await.unwrap().unwrap()?;
+        assert_eq!(sim.cluster().in_keyspace("b").get("k"), Some("v".into()));
+        // The original handle keeps its options.
+        sim.client().await?.put("large", vec![0; 200]).await?;
+        Ok(())
+    });
+}

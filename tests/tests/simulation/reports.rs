@@ -1,6 +1,10 @@
 //! The report of a failed run leads to the application's mistake.
 
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
+
+use futures_util::future::join_all;
+use tikv::Transaction;
 
 use crate::applications::failure;
 
@@ -139,4 +143,66 @@ fn a_run_that_passes_does_not_call_the_closure_of_a_log_line() {
         client.get("a").await.ok();
         Ok(())
     });
+}
+
+#[test]
+fn a_report_has_the_rows_of_all_regions_of_a_scan() {
+    let keys = ["row/a", "row/b", "row/c", "row/d"];
+    let report = failure(async |sim| {
+        for key in keys {
+            sim.cluster().put(key, "1");
+            sim.cluster().split_at(key);
+        }
+        (0..30).for_each(|row| sim.cluster().put(format!("z/{row}"), "2"));
+        let snapshot = sim.client().await?.snapshot().await?;
+        snapshot.scan("row/".."z").into_vec().await?;
+        snapshot.scan("z"..).page_size(100).into_vec().await?;
+        panic!("planted");
+    });
+    let rows = keys.map(|key| format!("{key:?} is \"1\""));
+    assert_in_order(&report, &rows.each_ref().map(String::as_str));
+    assert_in_order(&report, &[r#""z/0" is "2""#, "and 6 more"]);
+}
+
+#[test]
+fn a_report_has_the_batches_of_a_feed() {
+    let report = failure(async |sim| {
+        let client = sim.client().await?;
+        let mut feed = client.watch("a".."b").await?;
+        client.put("a", "1").await?;
+        let deleted = client.delete("a").await?.commit_ts;
+        while Some(feed.checkpoint()) < deleted {
+            feed.try_next().await?;
+        }
+        panic!("planted");
+    });
+    let changes = [r#"feed: "a" is "1""#, r#""a" is missing"#];
+    assert_in_order(&report, &["watch_range → Ok", changes[0], changes[1]]);
+}
+
+#[test]
+fn a_report_has_the_end_of_each_attempt() {
+    let (runs, report) = (AtomicUsize::new(0), |runs: &AtomicUsize| {
+        failure(async |sim| {
+            let client = sim.client().await?;
+            let count = AtomicUsize::new(0);
+            let append = async |txn: Transaction| {
+                count.fetch_add(1, Relaxed);
+                let old = txn.get("log").await?.unwrap_or_default();
+                txn.put("log", [&old[..], b"x"].concat()).await
+            };
+            join_all((0..3).map(|_| client.transact(append))).await;
+            // Every seed fails, and the report is that of the first.
+            if sim.config().seed == 0 {
+                runs.store(count.into_inner(), Relaxed);
+            }
+            panic!("planted");
+        })
+    });
+    let report = report(&runs);
+    let ends = ["attempt not committed", "→ WriteConflict", "x\" → Ok"];
+    let lines = report.lines().filter(|line| !line.contains(" get: "));
+    let ended = lines.filter(|line| ends.iter().any(|end| line.contains(end)));
+    assert!(report.contains("has the turn"), "{report}");
+    assert_eq!(ended.count(), runs.into_inner(), "{report}");
 }

@@ -31,7 +31,8 @@ macro_rules! faults {
         ///   `PD-unknown-leaders`, `PD-membership-change`, `stale-PD`, `PD-partial-split`.
         /// - Timestamps: `TSO-jump`, `TSO-regression`, `slow-TSO`, `TSO-rate-limit`,
         ///   `TSO-service-change`.
-        /// - Transactions: `competing-transactions`, `max-ts-not-synced`, `async-apply`, `GC`.
+        /// - Transactions: `competing-transactions`, `max-ts-not-synced`, `async-apply`, `GC`,
+        ///   `undetermined-commit`.
         /// - Clients: `client-pause`, `client-crash`, `drop-future`.
         ///
         /// Wrong clocks of clients and stores, and resource groups that run out of units, are not
@@ -160,7 +161,8 @@ faults! {
     PdPartialSplit = "PD partial split",
     /// Other clients run transactions of all commit protocols and may crash during them.
     ///
-    /// They write the values that are already there, unless the test calls
+    /// They lock the application's keys, and cause conflicts. But they commit no write, so neither
+    /// a read nor a change feed shows them, unless the test calls
     /// [`Sim::allow_competing_writes`](crate::sim::Sim::allow_competing_writes).
     CompetingTxns = "competing transactions",
     /// The `max_ts` of a new leader is not synchronized yet.
@@ -173,7 +175,7 @@ faults! {
     AsyncApply = "async apply",
     /// The GC safe point passes running transactions and snapshots.
     ///
-    /// The cluster's clock moves about ten minutes ahead. Open transactions, snapshots and feeds
+    /// PD's clock moves about ten minutes ahead, and the application's clock does not. Open transactions, snapshots and feeds
     /// can then fail with a `…TooOld` error, which is neither retryable nor temporary. A barrier
     /// protects its reader: those minutes do not count towards its time to live.
     Gc = "GC",
@@ -197,6 +199,13 @@ faults! {
     /// The keyspace of the clients is disabled for up to 2 minutes. It needs
     /// [`Sim::allow_disabled_keyspace`](crate::sim::Sim::allow_disabled_keyspace).
     KeyspaceDisabled = "keyspace disabled",
+    /// All requests of one commit get an error that leaves their effect open, until its call gives
+    /// up with `Undetermined`. The commit may or may not be applied. No other call gets the error.
+    ///
+    /// In `simulate`, this can outlast the other faults by up to 100 s, unless the test has set
+    /// [`fault_duration`](crate::Simulation::fault_duration). So it also reaches clients without a
+    /// timeout.
+    UndeterminedCommit = "undetermined commit",
 }
 
 #[cfg(any(test, feature = "workloads"))]
@@ -426,7 +435,7 @@ pub(crate) fn draw_intensity(fault: Fault, rng: &mut SimRng) -> Intensity {
         Fault::RegionChangeAtRequest => share(2_000, 200_000),
         Fault::DropFuture => share(2_000, 150_000),
         Fault::ClientCrash => share(1_000, 60_000),
-        Fault::SlowTso => share(5_000, 300_000),
+        Fault::SlowTso | Fault::UndeterminedCommit => share(5_000, 300_000),
         Fault::TsoRegression => share(2_000, 100_000),
         Fault::TsoRateLimit => share(20_000, 400_000),
         Fault::PdHttpRateLimit => share(100_000, 500_000),

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use tikv_core::Error;
 use tikv_core::driver::{CallResult, Rpc, Span};
 use tikv_core::wire::Response;
+use tikv_core::{Error, Key, Timestamp};
 
 use super::panics::is_unwinding;
 use crate::sim::client_id::ClientId;
 use crate::sim::state::Shared;
-use crate::sim::trace::call_log::{CallEnding, CallNumber};
+use crate::sim::trace::call_log::{CallEnding, CallNumber, access};
 
 struct LoggedSpan {
     shared: Arc<Shared>,
@@ -45,6 +45,29 @@ impl Span for LoggedSpan {
     fn on_call_response(&self, rpc: &Rpc<'_>, response: &Response) {
         if let Some(log) = &mut self.shared.lock().call_log {
             log.on_response(self.call, rpc.command, response);
+        }
+    }
+
+    fn on_call_rows(
+        &self,
+        start: &Key,
+        version: Option<Timestamp>,
+        rows: &mut dyn Iterator<Item = (&[u8], &[u8])>,
+    ) {
+        let mut state = self.shared.lock();
+        let (format, cluster_ms) = (state.key_format(), state.now_ms());
+        if let Some(log) = &mut state.call_log {
+            log.on_scan(self.call, format.with_prefix(start), version, cluster_ms);
+            let mut rows = rows.map(|(key, value)| access::of_row(format.with_prefix(key), value));
+            log.add_rows(self.call, &mut rows);
+        }
+    }
+
+    fn on_attempt_lost(&self, version: Option<Timestamp>, error: Option<&Error>, reason: &str) {
+        let state = &mut *self.shared.lock();
+        if let Some(log) = &mut state.call_log {
+            let timeline = state.recorder.timeline.as_mut();
+            log.on_attempt_lost(state.now, self.call, version, (error, reason), timeline);
         }
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tikv_core::ProtocolConfig;
+use tikv_core::config::TxnConfig;
 use tikv_core::driver::Driver;
 
 use crate::address_book::Node;
@@ -33,23 +34,35 @@ impl Host for Shared {
         Arc::new(driver)
     }
 
-    fn client_config(&self) -> ProtocolConfig {
+    /// Options that the test has changed are kept.
+    fn adjust_config(&self, config: &mut ProtocolConfig) {
         let drawn = &self.lock().config;
-        let mut config = ProtocolConfig::default();
-        config.forwarding = drawn.indirect_routes;
-        config.pd.follower_reads = drawn.indirect_routes;
-        config.txn.local_latches = NonZeroUsize::new(16).filter(|_| drawn.latches);
-        config.txn.commit_batch_bytes = drawn.commit_batch_bytes;
-        config.txn.flush_min_keys = drawn.flush_keys;
-        config.txn.flush_min_bytes = 0;
-        // With long values, writes wait for a flush.
-        config.txn.flush_max_bytes = drawn.flush_keys * 500;
-        config.requests.page_size = drawn.scan_page_size;
-        config.txn.lock_ttl = drawn.managed_lock_ttl;
-        if drawn.faults.intensity(Fault::Gc).is_some() {
-            config.txn.max_age = AGE_MAX;
+        let defaults = ProtocolConfig::default();
+        macro_rules! vary {
+            ($($field:ident).+ = $value:expr) => {
+                if config.$($field).+ == defaults.$($field).+ {
+                    config.$($field).+ = $value;
+                }
+            };
         }
-        config
+        vary!(forwarding = drawn.indirect_routes);
+        vary!(pd.follower_reads = drawn.indirect_routes);
+        vary!(txn.local_latches = NonZeroUsize::new(16).filter(|_| drawn.latches));
+        vary!(txn.commit_batch_bytes = drawn.commit_batch_bytes);
+        vary!(requests.page_size = drawn.scan_page_size);
+        vary!(txn.lock_ttl = drawn.managed_lock_ttl);
+        // These limits depend on each other.
+        let flush = |it: &TxnConfig| (it.flush_min_keys, it.flush_min_bytes, it.flush_max_bytes);
+        if flush(&config.txn) == flush(&defaults.txn) {
+            config.txn.flush_min_keys = drawn.flush_keys;
+            config.txn.flush_min_bytes = 0;
+            // With long values, writes wait for a flush.
+            config.txn.flush_max_bytes = drawn.flush_keys * 500;
+        }
+        // The simulated GC relies on this limit.
+        if drawn.faults.intensity(Fault::Gc).is_some() {
+            config.txn.max_age = config.txn.max_age.min(AGE_MAX);
+        }
     }
 
     fn advance_time(&self, by: Duration) {

@@ -108,13 +108,16 @@ impl TaskPanics {
         }
     }
 
-    /// Continues the first panic in the caller, except those of tasks whose process `has_crashed`.
-    pub(super) fn resume(&self, has_crashed: impl Fn(tokio::task::Id) -> bool) {
+    /// Takes the message of the first panic, except those of tasks whose process `has_crashed`. It
+    /// becomes the last panic of this thread, so that the caller can continue it.
+    pub(super) fn take_first(
+        &self,
+        has_crashed: impl Fn(tokio::task::Id) -> bool,
+    ) -> Option<String> {
         let panics = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
-        if let Some((_, first)) = panics.iter().find(|(task, _)| !has_crashed(*task)) {
-            LAST.set(Some(first.clone()));
-            panic::resume_unwind(Box::new(first.message.clone()));
-        }
+        let (_, first) = panics.into_iter().find(|(task, _)| !has_crashed(*task))?;
+        LAST.set(Some(first.clone()));
+        Some(first.message)
     }
 }
 

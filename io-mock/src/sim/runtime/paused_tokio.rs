@@ -125,8 +125,11 @@ impl PausedTokio {
     }
 
     fn resume_panic(&self) {
-        self.panics
-            .resume(|task| self.shared.lock().processes.has_crashed_with(task));
+        let has_crashed = |task| self.shared.lock().processes.has_crashed_with(task);
+        if let Some(message) = self.panics.take_first(has_crashed) {
+            self.shared.lock().processes.has_task_panicked = true;
+            std::panic::resume_unwind(Box::new(message));
+        }
     }
 
     /// Whether a call or the run has exceeded its time limit.

@@ -3,6 +3,7 @@
 
 use tikv_core::driver::Rpc;
 use tikv_core::wire::{Command, Response};
+use tikv_core::{Error, Key, Value};
 use tikv_proto::kvrpcpb::ApiVersion;
 
 use super::SimState;
@@ -23,6 +24,7 @@ impl SimState {
         let seed = self.config.seed;
         self.aims = Aims::new(seed, self.config.faults.faults(), &plan.aims);
         self.key_splits = KeySplits::new(seed, plan.split_probability);
+        self.faults.stuck_commits.may_outlast = plan.has_overtime;
         self.call_log = Some(CallLog::default());
     }
 
@@ -121,6 +123,10 @@ impl SimState {
             return;
         };
         let has_failed = ending.is_failure();
+        if let Some(start_ts) = log.committed_by(call) {
+            let stuck_commits = &mut self.faults.stuck_commits;
+            stuck_commits.release(start_ts, ending.is_undetermined());
+        }
         let confirmed = log
             .written_key(call)
             .filter(|_| ending == CallEnding::Succeeded);
@@ -133,6 +139,24 @@ impl SimState {
         } else if let Some(key) = confirmed {
             self.on_moment(client, Moment::Confirmed, None, &key);
         }
+    }
+
+    /// Logs a batch or an error that a change feed returns.
+    pub(crate) fn on_feed_result(
+        &mut self,
+        client: ClientId,
+        changes: &mut dyn Iterator<Item = (&Key, Option<&Value>)>,
+        error: Option<&Error>,
+    ) {
+        let format = self.key_format();
+        let mut rows = changes.map(|(key, value)| access::of_change(key, value, format));
+        let Some(log) = &mut self.call_log else {
+            return;
+        };
+        let call = log.begin(self.now, client, self.running.0, "feed");
+        log.add_rows(call, &mut rows);
+        let ending = error.map_or(CallEnding::Succeeded, |it| CallEnding::Failed(it.clone()));
+        log.end(self.now, call, ending, self.recorder.timeline.as_mut());
     }
 
     /// Ends the running calls of a client whose process has crashed.

@@ -56,6 +56,7 @@ use crate::sim::state::clients::Clients;
 use crate::sim::state::event_queue::EventQueue;
 use crate::sim::state::faults::effect::FaultEffect;
 use crate::sim::state::faults::state::FaultState;
+use crate::sim::state::faults::stuck_commits::StuckResponse;
 use crate::sim::state::key_splits::KeySplits;
 use crate::sim::state::processes::Processes;
 use crate::sim::state::service_times::ServiceTimes;
@@ -495,7 +496,7 @@ impl SimState {
             }
             Event::Fault(fault) => self.inject(fault),
             Event::FaultEffect(change) => self.apply_effect(change),
-            Event::EndFaults => self.stop_faults(),
+            Event::EndFaults => self.end_fault_phase(),
         }
         self.deliver_lock_results();
         true
@@ -547,6 +548,12 @@ impl SimState {
             self.recorder.served(self.now, client, node, asked, &result);
             return ServeResult::Reply(result);
         }
+        let stuck = self.stuck_response(client, asked.command);
+        if let Some(StuckResponse::Refusal(response)) = stuck {
+            let result = Ok(response);
+            self.recorder.served(self.now, client, node, asked, &result);
+            return ServeResult::Reply(result);
+        }
         let aimed = self.draw_targeted_fault(asked);
         self.apply_targeted_fault(aimed.before, asked, true);
         self.note_stale_read(node, asked);
@@ -594,7 +601,10 @@ impl SimState {
             );
         }
         let result = match answer {
-            Ok(CommandReply::Ready(response)) => Ok(response),
+            Ok(CommandReply::Ready(response)) => match stuck {
+                Some(StuckResponse::Replacement(error)) => Ok(error),
+                _ => Ok(response),
+            },
             Ok(CommandReply::Waiting(ticket)) => {
                 self.add_waiter(ticket, client, node, asked, address);
                 self.apply_targeted_fault(aimed.after, asked, false);

@@ -22,6 +22,8 @@ pub(crate) struct Processes {
     owners: BTreeMap<ClientId, ProcessId>,
     /// The process whose code is running. New clients and tasks belong to it.
     pub(crate) current: Option<ProcessId>,
+    /// Whether a panic in a tokio task has failed the run.
+    pub(crate) has_task_panicked: bool,
 }
 
 struct Process {
@@ -32,6 +34,8 @@ struct Process {
     main: Option<Waker>,
     /// Its other tasks that were woken while it was paused.
     parked: Vec<Waker>,
+    /// Whether tokio tasks do some of its work. They are neither paused nor crashed.
+    has_tokio_tasks: bool,
     /// The tasks of `tokio::spawn` that have used its clients.
     #[cfg(feature = "tokio")]
     tokio_tasks: Vec<tokio::task::Id>,
@@ -54,6 +58,7 @@ impl Processes {
             clients: Vec::new(),
             main: None,
             parked: Vec::new(),
+            has_tokio_tasks: false,
             #[cfg(feature = "tokio")]
             tokio_tasks: Vec::new(),
         });
@@ -78,6 +83,7 @@ impl Processes {
             && self.all[id.0].tokio_tasks.last() != Some(&task)
         {
             self.all[id.0].tokio_tasks.push(task);
+            self.all[id.0].has_tokio_tasks = true;
         }
     }
 
@@ -88,6 +94,12 @@ impl Processes {
             .iter()
             .filter(|it| it.stage == ProcessStage::Crashed);
         crashed.any(|process| process.tokio_tasks.contains(&task))
+    }
+
+    /// The names and the stages of the processes that have worked in tokio tasks.
+    pub(crate) fn with_tokio_tasks(&self) -> impl Iterator<Item = (&str, ProcessStage)> {
+        let processes = self.all.iter().filter(|it| it.has_tokio_tasks);
+        processes.map(|it| (&*it.name, it.stage))
     }
 
     pub(crate) fn stage(&self, id: ProcessId) -> ProcessStage {
@@ -176,8 +188,21 @@ impl Shared {
     /// Runs code of a process, without the lock.
     pub(crate) fn in_process<T>(&self, id: ProcessId, code: impl FnOnce() -> T) -> T {
         let outer = self.lock().processes.current.replace(id);
+        let tasks_before = tokio_tasks();
         let output = code();
-        self.lock().processes.current = outer;
+        let processes = &mut self.lock().processes;
+        processes.current = outer;
+        // tokio has one thread here, so no task can have ended meanwhile.
+        processes.all[id.0].has_tokio_tasks |= tokio_tasks() > tasks_before;
         output
     }
+}
+
+/// The number of tasks in the tokio runtime of this thread.
+fn tokio_tasks() -> usize {
+    #[cfg(feature = "tokio")]
+    if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+        return runtime.metrics().num_alive_tasks();
+    }
+    0
 }

@@ -32,6 +32,8 @@ pub(crate) struct ClientHistory {
     expiring: BTreeSet<Bytes>,
     /// The ranges whose versions any client has erased, outside of a transaction.
     erased: Vec<KeyRange>,
+    /// The keys whose values a transaction has read with their locks, by its start timestamp.
+    pub(crate) read_with_lock: BTreeSet<(Timestamp, Key)>,
 }
 
 impl ClientHistory {
@@ -148,7 +150,12 @@ impl ClientHistory {
                     let newer = reply.results.get(i);
                     let newer = newer.map_or(0, |locked| locked.locked_with_conflict_ts);
                     let for_update_ts = lock.for_update_ts.max(newer).into();
-                    history.lock_again(id, mutation.key.clone().into(), for_update_ts);
+                    let key = Key::from(mutation.key.clone());
+                    if lock.return_values {
+                        self.read_with_lock
+                            .insert((lock.start_version.into(), key.clone()));
+                    }
+                    history.lock_again(id, key, for_update_ts);
                 }
             }
             (Command::RawGet(get), Response::RawGet(reply))

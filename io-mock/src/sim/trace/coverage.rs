@@ -237,6 +237,8 @@ coverage! {
     FeedChangesTooLarge = "a commit was too large for a feed", rare;
     /// A change feed ended instead of splitting a region.
     FeedSplitRefused = "a feed refused to split a region", rare;
+    /// The requests of a commit got no result.
+    CommitStuck = "a commit got no result", rare;
 }
 
 impl fmt::Display for CoveragePoint {

@@ -374,6 +374,10 @@ impl Runner<'_, '_> {
     }
 
     fn client_for(&self, slot: usize, call: &Call) -> TransactionClient {
+        // Without faults, this option must change no result, lock or metric.
+        if slot == 1 {
+            return self.client.with_auto_settle(TIMEOUT);
+        }
         // Each concurrent call chooses separately whether it uses group commit.
         match self.case.setup.has_group_commit && slot == 0 && !matches!(call, Call::Concurrent(_))
         {

@@ -112,7 +112,9 @@ impl SimState {
             }
             Aim::Conflict => {
                 let name = self.processes.name_of(client);
-                self.log(|| format!("another transaction rewrites the value just before {name}"));
+                self.log(|| {
+                    format!("another transaction locks the key and commits, just before {name}")
+                });
                 self.commit_competing_write(Bytes::copy_from_slice(key));
             }
             Aim::Pause => self.pause_client(client, any_time),

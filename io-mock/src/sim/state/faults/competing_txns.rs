@@ -1,8 +1,8 @@
 //! Transactions of clients other than the one under test: of any commit protocol, and some of them
 //! abandoned at any step. Their locks are for the clients under test to resolve.
 //!
-//! A competing transaction writes the values that are there already, so workloads need not know of
-//! it; an application whose values have no meaning allows others
+//! A competing transaction changes no value, so applications need not know of it: see
+//! [`CompetingEffect`]. An application whose values have no meaning allows new ones
 //! ([`Sim::allow_competing_writes`](crate::sim::Sim::allow_competing_writes)). Its requests reach
 //! the leader at once and are not lost: the network between it and the stores is not what this
 //! tests.
@@ -27,7 +27,7 @@ use crate::cluster::version::Feature;
 use crate::request;
 use crate::sim::fault_plan::list::Fault;
 use crate::sim::state::faults::effect::FaultEffect;
-use crate::sim::state::faults::state::{CommitProtocol, CompetingTxn};
+use crate::sim::state::faults::state::{CommitProtocol, CompetingEffect, CompetingTxn};
 use crate::sim::state::{Event, Phase, SimState};
 use crate::sim::trace::coverage::CoveragePoint;
 
@@ -130,6 +130,7 @@ impl SimState {
         self.recorder.hit(CoveragePoint::CompetingTxnStarted);
         self.faults.competing_txns.push(CompetingTxn {
             protocol,
+            effect: self.competing_effect(protocol),
             start_ts,
             ttl_ms,
             keys,
@@ -145,6 +146,16 @@ impl SimState {
             is_over: false,
         });
         Some(number)
+    }
+
+    fn competing_effect(&self, protocol: CommitProtocol) -> CompetingEffect {
+        match protocol {
+            _ if self.faults.competing_writes_allowed => CompetingEffect::NewValues,
+            _ if self.faults.rewrites_values => CompetingEffect::SameValues,
+            // No other client can commit these while their primary is not committed.
+            CommitProtocol::TwoPhase | CommitProtocol::Pipelined => CompetingEffect::RolledBack,
+            _ => CompetingEffect::Locks,
+        }
     }
 
     fn schedule_step(&mut self, number: usize) {
@@ -175,7 +186,8 @@ impl SimState {
             self.recorder.hit(CoveragePoint::CompetingClientCrashed);
             return;
         }
-        let (locks, fails) = (txn.locked < txn.order.len(), txn.fails);
+        let locks = txn.locked < txn.order.len();
+        let fails = txn.fails || (!locks && txn.effect == CompetingEffect::RolledBack);
         let result = match (fails, locks) {
             (true, _) => self.roll_back_competing_txn(number),
             (false, true) => self.lock_next(number),
@@ -229,9 +241,24 @@ impl SimState {
         Some((peer.store_id, Box::new(context)))
     }
 
+    /// The mutation of a key; `None` if the key has no value, and new ones are not allowed.
+    fn mutation_for(&mut self, number: usize, key: &Bytes) -> Option<Mutation> {
+        let value = self.value_for(number, key)?;
+        let (op, value) = match self.faults.competing_txns.get(number)?.effect {
+            CompetingEffect::Locks => (Op::Lock, Bytes::new()),
+            _ => (Op::Put, value),
+        };
+        Some(Mutation {
+            op: op.into(),
+            key: key.clone(),
+            value,
+            ..Default::default()
+        })
+    }
+
     /// The value to write to a key: the present one, unless new ones are allowed.
     fn value_for(&mut self, number: usize, key: &Bytes) -> Option<Bytes> {
-        if self.faults.competing_writes_allowed {
+        if self.faults.competing_txns.get(number)?.effect == CompetingEffect::NewValues {
             let value = self.fault_events.rng(Fault::CompetingTxns).next_u64();
             return Some(format!("competing transaction {number} {value}").into());
         }
@@ -261,18 +288,17 @@ impl SimState {
             CommitProtocol::AsyncCommit => txn.keys[1..].to_vec(),
             _ => Vec::new(),
         };
-        let locked_by = |op: Op, key: &Bytes, value: Bytes| Mutation {
-            op: op.into(),
-            key: key.clone(),
-            value,
-            ..Default::default()
-        };
         if matches!(
             protocol,
             CommitProtocol::Pessimistic | CommitProtocol::LocksOnly
         ) {
+            let mutation = Mutation {
+                op: Op::PessimisticLock.into(),
+                key: keys[0].clone(),
+                ..Default::default()
+            };
             let lock = kvrpcpb::PessimisticLockRequest {
-                mutations: vec![locked_by(Op::PessimisticLock, &keys[0], Bytes::new())],
+                mutations: vec![mutation],
                 primary_lock: primary,
                 start_version: start_ts,
                 for_update_ts: start_ts,
@@ -298,8 +324,8 @@ impl SimState {
         self.apply_pending_writes(region);
         let mut mutations = Vec::new();
         for key in &keys {
-            match self.value_for(number, key) {
-                Some(value) => mutations.push(locked_by(Op::Put, key, value)),
+            match self.mutation_for(number, key) {
+                Some(mutation) => mutations.push(mutation),
                 None => return self.on_lock_response(number, false, 0, 0),
             }
         }
@@ -454,19 +480,13 @@ impl SimState {
         };
         let (keys, start_ts, ttl_ms) = (txn.keys.clone(), txn.start_ts, txn.ttl_ms);
         for key in &keys {
-            let Some(value) = self.value_for(number, key) else {
+            let Some(mutation) = self.mutation_for(number, key) else {
                 return self.on_lock_response(number, false, 0, 0);
-            };
-            let put = Mutation {
-                op: Op::Put.into(),
-                key: key.clone(),
-                value,
-                ..Default::default()
             };
             let asked = self.ask_leader(key, |context| {
                 let prewrite = kvrpcpb::PrewriteRequest {
                     context: Some(context),
-                    mutations: vec![put],
+                    mutations: vec![mutation],
                     pessimistic_actions: vec![PessimisticAction::DoPessimisticCheck.into()],
                     primary_lock: keys[0].clone(),
                     start_version: start_ts,

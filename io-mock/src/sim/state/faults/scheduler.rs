@@ -32,6 +32,12 @@ impl SimState {
 
     /// Ends all faults and repairs what they have done.
     pub(crate) fn stop_faults(&mut self) {
+        self.faults.stuck_commits.release_all();
+        self.end_fault_phase();
+    }
+
+    /// As [`stop_faults`](Self::stop_faults), but commits that are stuck may stay so.
+    pub(crate) fn end_fault_phase(&mut self) {
         if matches!(self.phase, Phase::Recovery(_)) {
             return;
         }
@@ -139,7 +145,8 @@ impl SimState {
             | Fault::EpochChangeInWrite
             | Fault::PdPartialSplit
             | Fault::MaxTsNotSynced
-            | Fault::AsyncApply => {}
+            | Fault::AsyncApply
+            | Fault::UndeterminedCommit => {}
         }
     }
 

@@ -57,9 +57,14 @@ pub(crate) struct FaultState {
     pub(crate) keyspace_to_disable: Option<u32>,
     /// When its state has last changed.
     pub(crate) keyspace_changed: Option<Instant>,
+    pub(crate) stuck_commits: StuckCommits,
     pub(crate) competing_txns: Vec<CompetingTxn>,
+    /// Whether competing transactions commit the values that are there already, instead of locks.
+    pub(crate) rewrites_values: bool,
     /// Whether competing transactions may write new values.
     pub(crate) competing_writes_allowed: bool,
+    /// Whether the test has waited for the end of the faults, as it does before its final checks.
+    pub(crate) has_awaited_end: bool,
     /// Whether stalled connections are reset when faults end.
     pub(crate) resets_stalled_links: bool,
     /// The keyspaces of the run, if `Sim::stop_faults` also waits for late messages and resolves
@@ -76,6 +81,48 @@ pub(crate) struct AimedPartition {
     pub(crate) until: Instant,
     /// Whether it ends early when a call of the client fails or is dropped.
     pub(crate) ends_at_failure: bool,
+}
+
+/// The commits whose requests get no result.
+#[derive(Default)]
+pub(crate) struct StuckCommits {
+    by_start_ts: BTreeMap<u64, StuckCommit>,
+    /// Whether a commit may stay stuck after the fault phase.
+    pub(crate) may_outlast: bool,
+    /// Whether the call of one of them has failed as undetermined.
+    pub(crate) has_failed_call: bool,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct StuckCommit {
+    /// Whether its requests are executed.
+    pub(crate) is_applied: bool,
+    pub(crate) until: Instant,
+}
+
+impl StuckCommits {
+    pub(crate) fn insert(&mut self, start_ts: u64, commit: StuckCommit) {
+        self.by_start_ts.insert(start_ts, commit);
+    }
+
+    pub(crate) fn get(&self, start_ts: u64, now: Instant) -> Option<StuckCommit> {
+        let commit = self.by_start_ts.get(&start_ts)?;
+        (now < commit.until).then_some(*commit)
+    }
+
+    pub(crate) fn is_any_stuck(&self, now: Instant) -> bool {
+        self.by_start_ts.values().any(|commit| now < commit.until)
+    }
+
+    /// Ends the fault of a commit whose call has ended.
+    pub(crate) fn release(&mut self, start_ts: u64, is_undetermined: bool) {
+        let was_stuck = self.by_start_ts.remove(&start_ts).is_some();
+        self.has_failed_call |= was_stuck && is_undetermined;
+    }
+
+    pub(crate) fn release_all(&mut self) {
+        self.by_start_ts.clear();
+    }
 }
 
 /// The requests that a server does not serve. A request that hangs does not reach the check of
@@ -150,6 +197,7 @@ pub(crate) struct PdFaults {
 /// A transaction of a client other than the one under test.
 pub(crate) struct CompetingTxn {
     pub(crate) protocol: CommitProtocol,
+    pub(crate) effect: CompetingEffect,
     pub(crate) start_ts: u64,
     pub(crate) ttl_ms: u64,
     /// The primary first.
@@ -170,6 +218,18 @@ pub(crate) struct CompetingTxn {
     pub(crate) fails: bool,
     pub(crate) tries: u32,
     pub(crate) is_over: bool,
+}
+
+/// The change that a competing transaction makes to its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CompetingEffect {
+    NewValues,
+    /// It writes the values that are there, which only a change feed or a commit timestamp shows.
+    SameValues,
+    /// It commits locks. Those conflict with writes, but do not block reads.
+    Locks,
+    /// It prewrites values, which block reads, and rolls them back.
+    RolledBack,
 }
 
 /// The commit protocol of a competing transaction.

@@ -1,8 +1,8 @@
 //! The keys and values of a call, as its requests and their responses show them.
 
 use bytes::Bytes;
-use tikv_core::Key;
 use tikv_core::wire::{Command, Response};
+use tikv_core::{Key, Value};
 use tikv_proto::kvrpcpb::{KvPair, Mutation, Op, PessimisticLockRequest, PessimisticLockResponse};
 
 use crate::cluster::request_hook;
@@ -11,7 +11,7 @@ use crate::sim::fault_plan::aims::Moment;
 
 /// The use of one key by a call.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum KeyUse {
+pub(crate) enum KeyUse {
     /// It is requested, and no value was returned.
     Requested,
     ScanStart,
@@ -72,11 +72,8 @@ pub(super) fn of_request(command: &Command) -> Vec<(Bytes, KeyUse)> {
 pub(super) fn of_response(command: &Command, response: &Response) -> Vec<(Bytes, KeyUse)> {
     let rows = |pairs: &[KvPair]| -> Vec<_> {
         let row = |pair: &KvPair| match pair.error {
-            // A scan of keys returns no values.
-            None if !pair.value.is_empty() => {
-                (pair.key.clone(), KeyUse::Found(Some(pair.value.clone())))
-            }
-            _ => (pair.key.clone(), KeyUse::Requested),
+            None => of_row(pair.key.clone(), &pair.value),
+            Some(_) => (pair.key.clone(), KeyUse::Requested),
         };
         let named = pairs.iter().filter(|pair| !pair.key.is_empty());
         named.map(row).collect()
@@ -107,6 +104,20 @@ pub(super) fn of_response(command: &Command, response: &Response) -> Vec<(Bytes,
         }
         _ => Vec::new(),
     }
+}
+
+/// The use of a key that a read has returned. A scan of keys returns no values.
+pub(crate) fn of_row(key: Bytes, value: &[u8]) -> (Bytes, KeyUse) {
+    if value.is_empty() {
+        return (key, KeyUse::Requested);
+    }
+    (key, KeyUse::Found(Some(Bytes::copy_from_slice(value))))
+}
+
+/// The use of a key whose new value a change feed has returned.
+pub(crate) fn of_change(key: &Key, value: Option<&Value>, format: KeyFormat) -> (Bytes, KeyUse) {
+    let value = value.map(|value| Bytes::copy_from_slice(value));
+    (format.with_prefix(key), KeyUse::Found(value))
 }
 
 fn locked_values(
@@ -142,8 +153,17 @@ pub(crate) struct KeyFormat {
 impl KeyFormat {
     /// The key without the prefix of its keyspace.
     pub(crate) fn strip(self, key: &[u8]) -> &[u8] {
-        let prefix = if self.has_keyspaces { 4 } else { 0 };
-        key.get(prefix..).unwrap_or_default()
+        key.get(self.prefix_len()..).unwrap_or_default()
+    }
+
+    /// A key of the application in the form of those in requests. The prefix is never shown, so
+    /// only its length matters.
+    pub(crate) fn with_prefix(self, key: &[u8]) -> Bytes {
+        [&vec![0; self.prefix_len()], key].concat().into()
+    }
+
+    fn prefix_len(self) -> usize {
+        if self.has_keyspaces { 4 } else { 0 }
     }
 
     pub(crate) fn show(self, key: &[u8]) -> String {

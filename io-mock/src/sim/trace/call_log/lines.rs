@@ -108,7 +108,7 @@ impl CallLog {
         state: &FinalState<'_>,
     ) -> Option<String> {
         match ending {
-            CallEnding::Succeeded | CallEnding::ClosureFailed => None,
+            CallEnding::Succeeded | CallEnding::ClosureFailed | CallEnding::AttemptLost(_) => None,
             _ if call.label.starts_with("raw_") => raw_outcome(call, state),
             CallEnding::Failed(error) if !error.is_undetermined() => None,
             CallEnding::Failed(_) => call
@@ -166,7 +166,11 @@ fn describe_call(call: &LoggedCall, format: KeyFormat) -> String {
         .keys
         .iter()
         .map(|(key, used)| format.show_use(key, used));
-    let more = if call.has_more_keys { ", …" } else { "" };
+    let more = match call.more_rows {
+        0 if call.has_more_keys => ", …".to_owned(),
+        0 => String::new(),
+        rows => format!(", and {rows} more"),
+    };
     format!("{label}: {}{more}", uses.collect::<Vec<_>>().join(", "))
 }
 
@@ -182,6 +186,7 @@ fn name_of(ending: &CallEnding) -> String {
                 .collect()
         }
         CallEnding::ClosureFailed => "the error of its closure".into(),
+        CallEnding::AttemptLost(reason) => format!("attempt not committed: {reason}"),
         CallEnding::Dropped => "dropped".into(),
         CallEnding::Interrupted => "ended with its process".into(),
         CallEnding::InBackground => "continued in the background".into(),
@@ -189,7 +194,7 @@ fn name_of(ending: &CallEnding) -> String {
     }
 }
 
-fn message_of(error: &Error) -> String {
+pub(super) fn message_of(error: &Error) -> String {
     let mut message = error.to_string();
     if let Some((end, _)) = message.char_indices().nth(MESSAGE_CHARS_MAX) {
         message.replace_range(end.., "…");

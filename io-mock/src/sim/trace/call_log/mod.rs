@@ -28,11 +28,19 @@ const ENTRIES_MAX: usize = 50_000;
 /// The number of keys that are kept of each call.
 const KEYS_MAX: usize = 6;
 
+/// The number of rows that are kept of each page of a scan, and of each batch of a feed.
+const ROWS_MAX: usize = 24;
+
+/// The calls whose rows come from the client. Their responses lack the rows that were fetched ahead,
+/// and the transaction's own writes.
+const SCANS: [&str; 2] = ["scan", "raw_scan"];
+
 /// The calls that run a transaction, and so consist of other calls.
 const TRANSACTING: [&str; 6] = ["transact", "update", "put", "insert", "delete", "batch_put"];
 
 /// The calls that are left out if they succeed without using a key.
-const ROUTINE: [&str; 8] = [
+const ROUTINE: [&str; 9] = [
+    "feed",
     "connect",
     "begin",
     "timestamp",
@@ -54,6 +62,8 @@ pub(crate) enum CallEnding {
     Failed(Error),
     /// The closure of `transact` or `update` has returned an error.
     ClosureFailed,
+    /// An attempt of `transact` or `update` has ended for this reason, and the call continues.
+    AttemptLost(String),
     Dropped,
     /// Its process has crashed.
     Interrupted,
@@ -70,8 +80,15 @@ impl CallEnding {
             CallEnding::Failed(Error::KeyExists { .. }) => false,
             CallEnding::Failed(error) => !error.is_conflict(),
             CallEnding::Dropped | CallEnding::Interrupted | CallEnding::InBackground => true,
-            CallEnding::Succeeded | CallEnding::ClosureFailed | CallEnding::StillRunning => false,
+            CallEnding::Succeeded
+            | CallEnding::ClosureFailed
+            | CallEnding::AttemptLost(_)
+            | CallEnding::StillRunning => false,
         }
+    }
+
+    pub(crate) fn is_undetermined(&self) -> bool {
+        matches!(self, CallEnding::Failed(error) if error.is_undetermined())
     }
 }
 
@@ -84,6 +101,7 @@ pub(crate) struct CallLog {
     entries: VecDeque<(Instant, LogEntry)>,
     /// The transactions and snapshots, by their start timestamps.
     transactions: BTreeMap<u64, LoggedTxn>,
+    has_undetermined_commit: bool,
 }
 
 enum LogEntry {
@@ -104,6 +122,8 @@ struct LoggedCall {
     snapshot_age_ms: u64,
     keys: Vec<(Bytes, KeyUse)>,
     has_more_keys: bool,
+    /// The number of its rows that are not in `keys`.
+    more_rows: usize,
     /// Those of its keys that a raw write has changed while it ran.
     applied: Vec<Bytes>,
     /// Its row in the timeline.
@@ -127,6 +147,8 @@ impl CallLog {
         label: &'static str,
     ) -> CallNumber {
         self.begun += 1;
+        // A client that settles by itself returns no undetermined error.
+        self.has_undetermined_commit |= label == "settle";
         let call = LoggedCall {
             client,
             task,
@@ -137,6 +159,7 @@ impl CallLog {
             snapshot_age_ms: 0,
             keys: Vec::new(),
             has_more_keys: false,
+            more_rows: 0,
             applied: Vec::new(),
             row: None,
         };
@@ -146,29 +169,17 @@ impl CallLog {
 
     /// Adds a request that a call sends at `cluster_ms` on the cluster's clock.
     pub(crate) fn on_request(&mut self, call: CallNumber, command: &Command, cluster_ms: u64) {
-        let Some(call) = self.running.get_mut(&call).filter(|it| it.shows(command)) else {
+        let Some(running) = self.running.get_mut(&call).filter(|it| it.shows(command)) else {
             return;
         };
-        call.add(access::of_request(command));
+        running.add(access::of_request(command));
         let request = RequestRef {
             context: None,
             command,
         };
-        // A read of the latest version belongs to no transaction.
-        let Some(start_ts) = request.transaction().filter(|ts| *ts != u64::MAX) else {
+        let Some(txn) = self.set_transaction(call, request.transaction(), cluster_ms) else {
             return;
         };
-        call.start_ts = Some(start_ts);
-        let number = self.transactions.len() + 1;
-        let txn = self.transactions.entry(start_ts).or_insert_with(|| {
-            call.snapshot_age_ms =
-                cluster_ms.saturating_sub(Timestamp::from(start_ts).physical_ms());
-            LoggedTxn {
-                number,
-                primary: None,
-                committed_at: None,
-            }
-        });
         match command {
             Command::Prewrite(prewrite) => txn.primary = Some(prewrite.primary_lock.clone()),
             // A pipelined transaction sends no prewrite, and commits only its primary.
@@ -179,10 +190,113 @@ impl CallLog {
         }
     }
 
+    /// Records the transaction or the snapshot of a call, and returns it.
+    fn set_transaction(
+        &mut self,
+        call: CallNumber,
+        start_ts: Option<u64>,
+        cluster_ms: u64,
+    ) -> Option<&mut LoggedTxn> {
+        let call = self.running.get_mut(&call)?;
+        // A read of the latest version belongs to no transaction.
+        let start_ts = start_ts.filter(|ts| *ts != u64::MAX)?;
+        call.start_ts = Some(start_ts);
+        let number = self.transactions.len() + 1;
+        Some(self.transactions.entry(start_ts).or_insert_with(|| {
+            call.snapshot_age_ms =
+                cluster_ms.saturating_sub(Timestamp::from(start_ts).physical_ms());
+            LoggedTxn {
+                number,
+                primary: None,
+                committed_at: None,
+            }
+        }))
+    }
+
     pub(crate) fn on_response(&mut self, call: CallNumber, command: &Command, response: &Response) {
-        if let Some(call) = self.running.get_mut(&call).filter(|it| it.shows(command)) {
+        if let Some(call) = self.running.get_mut(&call)
+            && call.shows(command)
+            && !SCANS.contains(&call.label)
+        {
             call.add(access::of_response(command, response));
         }
+    }
+
+    /// Adds the start and the snapshot of a scan's page. They are in no request of its call if the
+    /// page was fetched ahead.
+    pub(crate) fn on_scan(
+        &mut self,
+        call: CallNumber,
+        start: Bytes,
+        version: Option<Timestamp>,
+        cluster_ms: u64,
+    ) {
+        if let Some(call) = self.running.get_mut(&call) {
+            call.keys = vec![(start, KeyUse::ScanStart)];
+        }
+        self.set_transaction(call, version.map(Timestamp::as_u64), cluster_ms);
+    }
+
+    /// Adds the rows that a scan or a feed returns.
+    pub(crate) fn add_rows(
+        &mut self,
+        call: CallNumber,
+        rows: &mut dyn Iterator<Item = (Bytes, KeyUse)>,
+    ) {
+        if let Some(call) = self.running.get_mut(&call) {
+            call.keys.extend(rows.take(ROWS_MAX));
+            call.more_rows = rows.count();
+        }
+    }
+
+    /// Adds a line for an attempt of a closure that has ended with an error, or for a reason. A
+    /// commit that has just failed with that error has a line already.
+    pub(crate) fn on_attempt_lost(
+        &mut self,
+        now: Instant,
+        call: CallNumber,
+        version: Option<Timestamp>,
+        (error, reason): (Option<&Error>, &str),
+        timeline: Option<&mut HtmlTimeline>,
+    ) {
+        let has_closure = |call: &&LoggedCall| matches!(call.label, "transact" | "update");
+        let Some(call) = self.running.get(&call).filter(has_closure) else {
+            return;
+        };
+        if let Some((at, LogEntry::Call(step, CallEnding::Failed(failure)))) = self.entries.back()
+            && (*at, step.label, step.task) == (now, "commit", call.task)
+            && error == Some(failure)
+        {
+            return;
+        }
+        let ending = CallEnding::AttemptLost(error.map_or(reason.into(), lines::message_of));
+        let attempt = self.begin(now, call.client, call.task, call.label);
+        let start_ts = version.map(Timestamp::as_u64);
+        let start_ts = start_ts.filter(|ts| self.transactions.contains_key(ts));
+        self.set_transaction(attempt, start_ts, 0);
+        self.end(now, attempt, ending, timeline);
+    }
+
+    /// The start timestamp of the transaction, if a running call is a commit that has sent a write.
+    pub(crate) fn committed_by(&self, call: CallNumber) -> Option<u64> {
+        let commit = self.running.get(&call).filter(|it| it.label == "commit")?;
+        commit.start_ts
+    }
+
+    /// Whether a call waits for the commit of this transaction.
+    pub(crate) fn is_committing(&self, start_ts: u64) -> bool {
+        let mut calls = self.running.keys();
+        calls.any(|call| self.committed_by(*call) == Some(start_ts))
+    }
+
+    /// Whether the application has sent a write of any transaction.
+    pub(crate) fn has_commit(&self) -> bool {
+        self.transactions.values().any(|txn| txn.primary.is_some())
+    }
+
+    /// Whether a commit has been undetermined, as far as its results and `settle` show that.
+    pub(crate) fn has_undetermined_commit(&self) -> bool {
+        self.has_undetermined_commit
     }
 
     /// Whether a call has sent a write of this transaction.
@@ -257,6 +371,7 @@ impl CallLog {
             && self.transactions.contains_key(&commit.start_ts.as_u64())
         {
             call.start_ts = Some(commit.start_ts.as_u64());
+            self.has_undetermined_commit = true;
         }
         let is_routine = ending == CallEnding::Succeeded
             && call.keys.is_empty()
@@ -317,8 +432,12 @@ impl CallLog {
 
 impl LoggedCall {
     /// Whether a request is one that the application has asked for. A commit also reads, to
-    /// validate a serializable transaction, and a raw call does so to test a route.
+    /// validate a serializable transaction, a raw call does so to test a route, and a feed to look
+    /// for raw data.
     fn shows(&self, command: &Command) -> bool {
+        if self.label == "watch_range" {
+            return false;
+        }
         if let Command::RawGet(get) = command {
             return self.label == "raw_get" && self.keys.iter().all(|(key, _)| *key == get.key);
         }
