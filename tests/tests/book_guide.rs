@@ -299,48 +299,18 @@ async fn the_last_seat_is_booked_once() -> Result<()> {
     Ok(())
 }
 
-// ANCHOR: settle
-use std::sync::atomic::{AtomicBool, Ordering};
-
-/// Books a seat, and retries an undetermined commit only if it has not taken effect.
-async fn book_and_settle(client: &TransactionClient, name: &str) -> Result<bool> {
-    let last_result = AtomicBool::new(false);
-    let booking = async |txn: Transaction| {
-        let has_room = txn.scan(KeyRange::prefix("flight/7/")).count().await? < 180;
-        if has_room {
-            txn.put(format!("flight/7/{name}"), "booked").await?;
-        }
-        last_result.store(has_room, Ordering::Relaxed);
-        Ok(has_room)
-    };
-    loop {
-        let options = tikv::TransactionOptions::serializable();
-        let result = client.transact_with(options, booking).await;
-        if let Err(tikv::Error::Undetermined(commit)) = &result
-            && let Some(token) = commit.token()
-        {
-            match client.settle(token).await {
-                // The last run of the closure has committed, whatever it has decided.
-                Ok(tikv::Outcome::Committed(_)) => return Ok(last_result.load(Ordering::Relaxed)),
-                Ok(tikv::Outcome::NotCommitted) => continue,
-                // It stays undetermined. After an error, `settle` can be called again.
-                Ok(tikv::Outcome::TooOld) | Err(_) => {}
-            }
-        }
-        return result;
-    }
-}
-// ANCHOR_END: settle
-
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_write_whose_response_is_lost_has_committed() -> Result<()> {
     let cluster = Cluster::start();
     let client = cluster.client().await?.with_timeout(Duration::from_secs(1));
     cluster.on_request(|request| (request.command == "Commit").then_some(Failure::LoseReply));
     assert!(book(&client, "a").await.unwrap_err().is_undetermined());
-    assert!(book_and_settle(&client, "b").await?);
+    // ANCHOR: settle
+    let client = client.with_auto_settle(Duration::from_secs(30));
+    // ANCHOR_END: settle
+    assert!(book(&client, "b").await?);
     (0..178).for_each(|seat| cluster.put(format!("flight/7/{seat}"), "booked"));
-    assert!(!book_and_settle(&client, "c").await?);
+    assert!(!book(&client, "c").await?);
     Ok(())
 }
 
@@ -550,7 +520,8 @@ fn http_status(error: &tikv::Error) -> u16 {
         tikv::ErrorKind::Conflict | tikv::ErrorKind::Constraint => 409,
         // The write may have taken effect, so the caller must not simply repeat it.
         tikv::ErrorKind::Undetermined => 500,
-        _ if error.is_temporary() => 503,
+        // `Closed` reaches the requests that still run when this instance shuts down.
+        _ if error.is_temporary() || *error == tikv::Error::Closed => 503,
         _ => 500,
     }
 }
@@ -567,6 +538,27 @@ async fn errors_have_a_status() -> Result<()> {
     );
     let _outage = cluster.stop_pd();
     assert_eq!(http_status(&client.begin().await.unwrap_err()), 503);
+    client.clone().close(Duration::ZERO).await;
+    assert_eq!(http_status(&client.get("user/7").await.unwrap_err()), 503);
+    Ok(())
+}
+
+// ANCHOR: probe
+async fn is_ready(client: &TransactionClient) -> bool {
+    let client = client.with_timeout(Duration::from_secs(2));
+    client.current_timestamp().await.is_ok()
+}
+// ANCHOR_END: probe
+
+#[tokio::test(start_paused = true)]
+async fn a_readiness_probe_passes_while_one_store_is_down() -> Result<()> {
+    let cluster = Cluster::start();
+    let client = cluster.client().await?;
+    let _outage = cluster.stop_leader_of("user/7");
+    assert!(client.ready(Duration::from_secs(2)).await.is_err());
+    assert!(is_ready(&client).await);
+    client.clone().close(Duration::ZERO).await;
+    assert!(!is_ready(&client).await);
     Ok(())
 }
 
