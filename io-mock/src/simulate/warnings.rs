@@ -43,7 +43,9 @@ impl Observations {
         let process = state.processes.with_tokio_tasks().next();
         Observations {
             has_commit: log.is_some_and(|log| log.has_commit()),
-            has_undetermined_commit: log.is_some_and(|log| log.has_undetermined_commit()),
+            // A program that drops its slow commits never gets that error.
+            has_undetermined_commit: log.is_some_and(|log| log.has_undetermined_commit())
+                || state.faults.stuck_commits.has_dropped_call,
             process_with_tasks: process.map(|(name, _)| example(name.to_owned())),
             overwritten_key: key.map(|key| example(state.key_format().show(key))),
             ..Observations::default()

@@ -108,10 +108,17 @@ impl Run {
         let timeout = draw_timeout(&self.sim, &mut client.rng);
         let settler = self.settler(client, timeout).await;
         let one_call = |_| {
-            let rng = SimRng::stream(client.rng.next_u64(), "call");
+            let mut rng = SimRng::stream(client.rng.next_u64(), "call");
+            let (options, keeps_locks) = self.options(&mut rng);
             let (run, settler) = (self.clone(), settler.clone());
-            let call = async move { run.call(&settler, rng).await };
-            self.sim.maybe_cancel(self.sim.maybe_keep(call))
+            let call = async move { run.call(&settler, options, rng).await };
+            self.sim.maybe_cancel(async move {
+                // Such a transaction would keep its locks for ever if it were never polled again.
+                if keeps_locks {
+                    return call.await;
+                }
+                self.sim.maybe_keep(call).await;
+            })
         };
         let count = self.sim.draw(|rng| rng.range(1..=CALLS_MAX));
         join_all(Vec::from_iter((0..count).map(one_call))).await;
@@ -139,7 +146,7 @@ impl Run {
     }
 
     /// Makes one call. The caller has checked its error.
-    async fn call(&self, settler: &Settler, mut rng: SimRng) {
+    async fn call(&self, settler: &Settler, options: TransactionOptions, mut rng: SimRng) {
         work_without_latency(&self.sim).await;
         let first = rng.below(COUNTERS);
         let last = rng.range(first..=COUNTERS - 1).min(first + 1);
@@ -147,22 +154,24 @@ impl Run {
         // Groups form only if calls meet on a key.
         let kinds = if settler.has_group_commit { 8 } else { 5 };
         _ = match rng.below(kinds) {
-            0 => self.commit(settler, keys, self.options(&mut rng)).await,
-            1 | 2 => self.transact(settler, keys, self.options(&mut rng)).await,
+            0 => self.commit(settler, keys, options).await,
+            1 | 2 => self.transact(settler, keys, options).await,
             3 | 5 => self.put(settler).await,
             _ => self.update(settler, counter(first / 3)).await,
         };
     }
 
-    fn options(&self, rng: &mut SimRng) -> TransactionOptions {
+    /// Draws the options of a transaction. Also returns whether it has locks before its commit.
+    fn options(&self, rng: &mut SimRng) -> (TransactionOptions, bool) {
         let can_pipeline = self.sim.oldest_store_version().has(Feature::SafePipelining);
-        let options = match rng.below(6) {
-            0 if can_pipeline => return TransactionOptions::pipelined(),
-            1 => return TransactionOptions::serializable(),
-            2 | 3 => TransactionOptions::pessimistic(),
-            _ => TransactionOptions::optimistic(),
+        let (options, keeps_locks) = match rng.below(6) {
+            0 if can_pipeline => return (TransactionOptions::pipelined(), true),
+            1 => return (TransactionOptions::serializable(), false),
+            2 | 3 => (TransactionOptions::pessimistic(), true),
+            _ => (TransactionOptions::optimistic(), false),
         };
-        options.async_commit(rng.bool()).one_pc(rng.bool())
+        let options = options.async_commit(rng.bool()).one_pc(rng.bool());
+        (options, keeps_locks)
     }
 
     async fn transact(

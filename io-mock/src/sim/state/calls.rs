@@ -123,9 +123,12 @@ impl SimState {
             return;
         };
         let has_failed = ending.is_failure();
-        if let Some(start_ts) = log.committed_by(call) {
-            let stuck_commits = &mut self.faults.stuck_commits;
-            stuck_commits.release(start_ts, ending.is_undetermined());
+        let stuck_commits = &mut self.faults.stuck_commits;
+        if let Some(start_ts) = log.committed_by(call)
+            && stuck_commits.release(start_ts)
+        {
+            stuck_commits.has_failed_call |= ending.is_undetermined();
+            stuck_commits.has_dropped_call |= ending == CallEnding::Dropped;
         }
         let confirmed = log
             .written_key(call)

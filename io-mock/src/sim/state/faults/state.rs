@@ -91,6 +91,8 @@ pub(crate) struct StuckCommits {
     pub(crate) may_outlast: bool,
     /// Whether the call of one of them has failed as undetermined.
     pub(crate) has_failed_call: bool,
+    /// Whether the application has dropped the call of one of them, as at a timeout of its own.
+    pub(crate) has_dropped_call: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -114,10 +116,9 @@ impl StuckCommits {
         self.by_start_ts.values().any(|commit| now < commit.until)
     }
 
-    /// Ends the fault of a commit whose call has ended.
-    pub(crate) fn release(&mut self, start_ts: u64, is_undetermined: bool) {
-        let was_stuck = self.by_start_ts.remove(&start_ts).is_some();
-        self.has_failed_call |= was_stuck && is_undetermined;
+    /// Ends the fault of a commit whose call has ended. Returns whether it was stuck.
+    pub(crate) fn release(&mut self, start_ts: u64) -> bool {
+        self.by_start_ts.remove(&start_ts).is_some()
     }
 
     pub(crate) fn release_all(&mut self) {
