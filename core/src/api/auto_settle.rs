@@ -1,22 +1,29 @@
 //! The steps with which a call settles its own undetermined commit. Called after the commit of a
 //! transaction, and by each member of a group.
 
+use std::pin::pin;
 use std::time::Duration;
+
+use futures_util::future::{Either, select};
 
 use super::shared::Shared;
 use crate::backoff::budget;
 use crate::base::{
-    BackoffKind, CommitToken, Committed, DeadlineExceeded, Error, Result, Undetermined, Why, boxed,
+    BackoffKind, CommitMode, CommitToken, Committed, DeadlineExceeded, Error, Instant, Result,
+    Undetermined, Why, boxed,
 };
 use crate::call::{Call, counted};
 use crate::commit::UnsettledLocks;
 use crate::dispatch::ClientHandle;
 use crate::driver::Io;
 use crate::plant;
-use crate::task::sleep;
+use crate::task::{Dropped, sleep};
 use crate::txn::lock::verdict::TxnOutcome;
 
-/// The backoff after an error that the requests of `settle` do not retry themselves.
+/// The time limit of the first attempt to settle. Each further attempt has twice as long. Without
+/// it, one lost request would use up a limit of the length of `requests.timeout`.
+const FIRST_ATTEMPT_MAX: Duration = Duration::from_secs(4);
+/// The backoff after an attempt has failed.
 const SETTLE_BACKOFF: Duration = Duration::from_millis(500);
 
 /// Settles the commit of the call of `io`, if the options of `client` ask for that. Also removes its
@@ -33,8 +40,7 @@ pub(super) async fn auto_settle(
     mut commit: Box<Undetermined>,
     locks: Option<UnsettledLocks>,
 ) -> Result<Committed> {
-    let limit = client.call_options.auto_settle;
-    let Some(token) = commit.token().filter(|_| !limit.is_zero()) else {
+    let (Some(limit), Some(token)) = (client.call_options.auto_settle, commit.token()) else {
         return Err(Error::Undetermined(commit));
     };
 
@@ -49,8 +55,9 @@ pub(super) async fn auto_settle(
         plant!(AutoSettleAssumesRollback => settled.or(Ok(TxnOutcome::RolledBack)), else settled);
     let outcome = match settled {
         Ok(outcome) => outcome,
-        Err(cause) => {
-            commit.cause = cause;
+        Err(error) => {
+            commit.cause = error.or_last(|| commit.cause.clone());
+            commit.settle_limit = Some(limit);
             return Err(Error::Undetermined(commit));
         }
     };
@@ -63,37 +70,66 @@ pub(super) async fn auto_settle(
     result_of(*commit, outcome, is_late)
 }
 
-/// Also retries after errors that other calls return, such as that of a flashback. The caller could
-/// do nothing else about them.
+/// Makes attempts until one has a final result, or the deadline of `call` has passed.
 async fn settle_until_deadline(
     call: &Call<'_>,
     shared: &Shared,
     token: &CommitToken,
 ) -> Result<TxnOutcome> {
-    loop {
-        let mut attempt = call.step(budget::UNLIMITED);
-        let error = match shared.settle(&mut attempt, token).await {
-            Ok(outcome) => return Ok(outcome),
-            Err(error) => error,
-        };
-        let is_final = match error {
-            Error::SnapshotTooOld { .. } | Error::Closed => true,
-            Error::DeadlineExceeded(_) => call.deadline() <= Some(call.now()),
-            _ => false,
-        };
-        if is_final {
-            return Err(error);
+    shared.wait_for_shared_commit(call, token.start_ts).await;
+    let mut last_error = None;
+    let attempts = async {
+        let mut attempt_max = FIRST_ATTEMPT_MAX;
+        loop {
+            match join_attempt(call, shared, token, call.now() + attempt_max).await? {
+                Err(error) if !is_final(&error) => last_error = Some(error),
+                ended => return ended,
+            }
+            let why = Why::Backoff(BackoffKind::TikvRpc);
+            sleep(call.io(), SETTLE_BACKOFF, why).await?;
+            attempt_max = attempt_max.saturating_mul(2);
         }
-
-        let why = Why::Backoff(BackoffKind::TxnLock);
-        match call.wait(why, sleep(call.io(), SETTLE_BACKOFF, why)).await {
-            Ok(slept) => slept?,
-            Err(timeout) => return Err(timeout.or_last(|| error)),
+    };
+    match (call.wait(Why::Response, attempts).await, last_error) {
+        (Ok(ended), _) => ended,
+        // This one names the server that the attempt has waited for.
+        (Err(Error::DeadlineExceeded(_)), Some(timeout @ Error::DeadlineExceeded(_))) => {
+            Err(timeout)
         }
-        if shared.cluster.background.is_closed() {
-            return Err(Error::Closed);
-        }
+        (Err(timeout), Some(error)) => Err(timeout.or_last(|| error)),
+        (Err(timeout), None) => Err(timeout),
     }
+}
+
+/// Starts an attempt that lasts until `end` at most, unless one is in flight. So the calls of a
+/// group share the requests for their commit.
+fn join_attempt(
+    call: &Call<'_>,
+    shared: &Shared,
+    token: &CommitToken,
+    end: Instant,
+) -> impl Future<Output = Result<Result<TxnOutcome>, Dropped>> + use<> {
+    let end = call.deadline().map_or(end, |deadline| deadline.min(end));
+    let options = call.options().for_settling(end);
+    let resolver = shared.read_services.resolver.clone();
+    let background = shared.cluster.background.clone();
+    let token = token.clone();
+    let start_ts = token.start_ts;
+    let attempt = async move |io: Io<'static>| {
+        let mut call = Call::new(&io, &options, budget::UNLIMITED);
+        let settle = boxed(resolver.settle(&mut call, &token));
+        match select(pin!(background.closed()), settle).await {
+            Either::Left(_) => Err(Error::Closed),
+            Either::Right((ended, _)) => ended,
+        }
+    };
+    shared.settling.join(call.io(), "settle", start_ts, attempt)
+}
+
+/// Whether no further attempt can have another result. Even an error that other calls do not retry,
+/// such as that of a flashback, may pass within the limit.
+fn is_final(error: &Error) -> bool {
+    matches!(error, Error::SnapshotTooOld { .. } | Error::Closed)
 }
 
 /// The result of a commit that was undetermined, and has this `outcome`. `is_late`: the deadline of
@@ -102,6 +138,7 @@ fn result_of(commit: Undetermined, outcome: TxnOutcome, is_late: bool) -> Result
     match (outcome, commit.cause) {
         (TxnOutcome::Committed(commit_ts), _) => Ok(Committed {
             commit_ts: Some(commit_ts),
+            mode: CommitMode::Unknown,
             ..Committed::default()
         }),
         (TxnOutcome::RolledBack, timeout @ Error::DeadlineExceeded(_)) if is_late => Err(timeout),

@@ -21,7 +21,7 @@ use crate::base::{Error, KeyRange, OnDrop, Random, Result, Timestamp, boxed};
 use crate::call::{Call, counted};
 use crate::cluster::Background;
 use crate::dispatch::ClientHandle;
-use crate::driver::{FeedMeasure, Io, Measure};
+use crate::driver::{FeedMeasure, Io, Measure, Span};
 use crate::feed::{ChangeBatch, FeedLimits, FeedLookups, FeedMachine, FeedScope, SharedFeed};
 use crate::task::{AbortOnDrop, OnClose, attached};
 
@@ -290,6 +290,7 @@ impl WatchRange {
             confirmed: Arc::new(AtomicU64::new(start.as_u64())),
             handle: handle.clone(),
             task: Some(AbortOnDrop(task)),
+            span: call.io().span().and_then(|span| span.span_of_feed()),
         };
 
         let work = FeedWork {
@@ -400,6 +401,8 @@ pub struct ChangeFeed {
     handle: ClientHandle,
     /// `None` once the feed has ended.
     task: Option<AbortOnDrop>,
+    /// Receives the results, in a simulation.
+    span: Option<Arc<dyn Span>>,
 }
 
 impl ChangeFeed {
@@ -439,12 +442,11 @@ impl Stream for ChangeFeed {
             let is_temporary = error.is_temporary();
             let measure = Measure::Feed(FeedMeasure::Error { is_temporary });
             self.handle.driver.measure(&measure);
-            let no_changes = &mut std::iter::empty();
-            self.handle.driver.on_feed_result(no_changes, Some(error));
         }
-        if let Some(Ok(batch)) = &next {
-            let mut changes = batch.changes.iter().map(|it| (&it.key, it.value.as_ref()));
-            self.handle.driver.on_feed_result(&mut changes, None);
+        if let (Some(span), Some(result)) = (&self.span, &next) {
+            let changes = result.iter().flat_map(|batch| &batch.changes);
+            let mut changes = changes.map(|change| (&change.key, change.value.as_ref()));
+            span.on_feed_result(&mut changes, result.as_ref().err());
         }
         match &next {
             Some(Ok(batch)) => self.checkpoint = batch.checkpoint,

@@ -12,7 +12,8 @@ use crate::txn::lock::verdict::TxnOutcome;
 impl TransactionClient {
     /// Returns a client that [settles](Self::settle) its undetermined commits itself, for up to
     /// `limit` each. A call that returns `Ok` has then taken effect exactly once, and its error
-    /// means that it never will, unless that error is still [`Error::Undetermined`].
+    /// means that it never will, unless that error is still [`Error::Undetermined`]. The exception
+    /// is [`Error::TransactionEnded`] from a `commit`: a clone may have committed the transaction.
     ///
     /// | the commit | the call |
     /// |---|---|
@@ -29,11 +30,14 @@ impl TransactionClient {
     /// that covers the election of a leader, such as 30 s. Options that limit retries do not apply
     /// within it. A limit of zero turns the option off, which is the default.
     ///
+    /// A call runs again as it does after a conflict. So without a timeout, `transact` has no limit
+    /// on its runs, even with [`with_retries(false)`](Self::with_retries).
+    ///
     /// The option applies to [`transact`](Self::transact), [`update`](Self::update),
     /// [`put`](Self::put) and the other writes in one call, in all commit modes and with
     /// [group commit](Self::with_group_commit). It also applies to the
     /// [`commit`](crate::Transaction::commit) of a transaction that this client begins. That call
-    /// can't run again, and fails with [`Error::Restart`] instead.
+    /// can't run again: if its timeout has not passed, it fails with [`Error::Restart`].
     ///
     /// The client writes no further key, and sends no further request unless a commit is
     /// undetermined. It can't settle a commit whose future you drop, or whose process crashes: see
@@ -54,6 +58,7 @@ impl TransactionClient {
     /// ```
     #[must_use = "this returns a new client, and does not change the original"]
     pub fn with_auto_settle(&self, limit: Duration) -> Self {
+        let limit = Some(limit).filter(|limit| !limit.is_zero());
         self.with(|call_options| call_options.auto_settle = limit)
     }
 
@@ -116,7 +121,9 @@ impl TransactionClient {
     pub async fn settle(&self, token: &CommitToken) -> Result<Outcome> {
         let settle = counted!(self.handle, "settle", CLEANUP_MS, |call| {
             self.check_token(call, token).await?;
-            match self.shared.settle(call, token).await {
+            let shared = &self.shared;
+            shared.wait_for_shared_commit(call, token.start_ts).await;
+            match shared.read_services.resolver.settle(call, token).await {
                 Ok(TxnOutcome::Committed(commit_ts)) => Ok(Outcome::Committed(commit_ts)),
                 Ok(TxnOutcome::RolledBack) => Ok(Outcome::NotCommitted),
                 Err(Error::SnapshotTooOld { .. }) => Ok(Outcome::TooOld),

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::{CommitToken, Result, Timestamp, Why};
+use crate::base::{Result, Timestamp, Why};
 use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::commit::SharedCommits;
 use crate::commit::latch::Latches;
 use crate::feed::ClientFeeds;
 use crate::group::{GroupRegistry, RESPONSE_WAIT};
-use crate::task::until;
+use crate::task::{Flights, until};
 use crate::txn::contention::KeyTurns;
 use crate::txn::gc::barriers::Barriers;
 use crate::txn::lock::verdict::TxnOutcome;
@@ -23,6 +23,8 @@ pub(super) struct Shared {
     pub(super) key_turns: KeyTurns,
     pub(super) groups: GroupRegistry,
     pub(super) shared_commits: SharedCommits,
+    /// The attempts of `with_auto_settle` that are in flight, by the commit's start timestamp.
+    pub(super) settling: Arc<Flights<Timestamp, Result<TxnOutcome>>>,
     /// The local latches of optimistic commits, if enabled.
     pub(super) latches: Option<Arc<Latches>>,
     pub(super) barriers: Arc<Barriers>,
@@ -37,6 +39,7 @@ impl Shared {
             key_turns: KeyTurns::new(),
             groups: GroupRegistry::default(),
             shared_commits: SharedCommits::default(),
+            settling: Arc::default(),
             latches: latches.map(|keys| Arc::new(Latches::new(keys))),
             barriers: Arc::default(),
             feeds: Arc::default(),
@@ -49,21 +52,10 @@ impl Shared {
         SnapshotReader::new(self.read_services.clone(), version)
     }
 
-    /// The final outcome of a commit, which is rolled back unless it is committed. Fails with
-    /// `SnapshotTooOld` if GC may have removed its record.
-    pub(super) async fn settle(
-        &self,
-        call: &mut Call<'_>,
-        token: &CommitToken,
-    ) -> Result<TxnOutcome> {
-        self.wait_for_shared_commit(call, token.start_ts).await;
-        self.read_services.resolver.settle(call, token).await
-    }
-
     /// Waits while other calls of this client wait for the shared commit of `start_ts`, which
     /// `settle` would abort. The wait ends after [`RESPONSE_WAIT`], like that of later calls on the
     /// commit's keys. It also leaves half of the call's time for the requests of `settle`.
-    async fn wait_for_shared_commit(&self, call: &Call<'_>, start_ts: Timestamp) {
+    pub(super) async fn wait_for_shared_commit(&self, call: &Call<'_>, start_ts: Timestamp) {
         let now = call.now();
         let time_left = call.deadline().map_or(Duration::MAX, |end| end.since(now));
         let end = now + RESPONSE_WAIT.min(time_left / 2);

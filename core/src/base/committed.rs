@@ -7,14 +7,16 @@ use super::time::Timestamp;
 #[non_exhaustive]
 pub enum CommitMode {
     /// Two-phase commit: all keys were prewritten, then the primary was committed. Also the mode of
-    /// a transaction without writes, and of a commit that the client has
-    /// [settled](crate::TransactionClient::with_auto_settle), whose protocol is not known.
+    /// a transaction without writes.
     #[default]
     TwoPhase,
     /// Async commit: every key was prewritten (client-go: `SetEnableAsyncCommit`).
     Async,
     /// One-phase commit: one prewrite committed everything (client-go: `SetEnable1PC`).
     OnePhase,
+    /// The client has [settled](crate::TransactionClient::with_auto_settle) the commit, which does
+    /// not show its protocol.
+    Unknown,
 }
 
 /// The result of a commit.

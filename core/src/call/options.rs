@@ -49,8 +49,8 @@ pub(crate) struct CallOptions {
     pub(crate) heartbeats: bool,
     /// Whether single-key writes may share a commit.
     pub(crate) group_commit: bool,
-    /// The time for which a call settles its undetermined commit; zero if it does not.
-    pub(crate) auto_settle: Duration,
+    /// The time for which a call settles its undetermined commit, if it does.
+    pub(crate) auto_settle: Option<Duration>,
     /// Whether calls are steps of another call, which is the only one that metrics count.
     pub(crate) is_step: bool,
     /// Whether requests wait for the share of `stores.max_in_flight` that change feeds have.
@@ -117,7 +117,7 @@ impl CallOptions {
             commit_lock_timeout: None,
             heartbeats: true,
             group_commit: false,
-            auto_settle: Duration::ZERO,
+            auto_settle: None,
             is_step: false,
             is_of_feed: false,
             transact: None,

@@ -19,6 +19,21 @@ pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Ticket(pub u64, pub u64);
 
+/// The reason why an attempt is not committed. For the reports of `tikv-mock`, and not part of the
+/// API.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub enum LossCause<'a> {
+    /// A request of its transaction has failed.
+    Failed(&'a Error),
+    /// Another call of the client had the turn on one of its keys.
+    Yielded,
+    /// Its commit would have met a newer version or a lock, and was not sent.
+    Discarded,
+    /// Its decision was not in the commit of a group.
+    NotInGroup,
+}
+
 /// The tracing span of one call. It is dropped when the call ends.
 pub trait Span: Send + Sync {
     /// Calls `report`, so that the events that it [reports](Driver::report) belong to this span.
@@ -46,9 +61,25 @@ pub trait Span: Send + Sync {
     }
 
     /// An attempt of the call is not committed, and another one may follow. `version` is that of its
-    /// reads. `reason` describes a loss without an `error`.
+    /// reads.
     #[doc(hidden)]
-    fn on_attempt_lost(&self, _version: Option<Timestamp>, _error: Option<&Error>, _reason: &str) {}
+    fn on_attempt_lost(&self, _version: Option<Timestamp>, _cause: LossCause<'_>) {}
+
+    /// Returns the receiver of the results of a change feed that this call starts. The feed
+    /// outlives the call, so it can't keep this span.
+    #[doc(hidden)]
+    fn span_of_feed(&self) -> Option<Arc<dyn Span>> {
+        None
+    }
+
+    /// The feed returns a batch with these changes, or an error.
+    #[doc(hidden)]
+    fn on_feed_result(
+        &self,
+        _changes: &mut dyn Iterator<Item = (&Key, Option<&Value>)>,
+        _error: Option<&Error>,
+    ) {
+    }
 
     /// The call returns. If `result` is a failure and there is no error, the failure came from the
     /// application's closure.
@@ -131,15 +162,5 @@ pub trait Driver: Send + Sync + 'static {
     /// Records a metric event, or ignores it.
     fn measure(&self, measure: &Measure<'_>) {
         let _ = measure;
-    }
-
-    /// A change feed returns a batch with these changes, or an error. For the reports of
-    /// `tikv-mock`, and not part of the API.
-    #[doc(hidden)]
-    fn on_feed_result(
-        &self,
-        _changes: &mut dyn Iterator<Item = (&Key, Option<&Value>)>,
-        _error: Option<&Error>,
-    ) {
     }
 }

@@ -12,7 +12,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use super::action::{Action, Endpoint, Payload, Reply, ResponseStream, Rpc};
-use super::contract::{Driver, Span};
+use super::contract::{Driver, LossCause, Span};
 use super::task_progress::TaskProgress;
 use super::tso_request::TsoRequest;
 use crate::backoff::Backoffer;
@@ -455,14 +455,9 @@ impl<'d> Io<'d> {
     }
 
     /// See [`Span::on_attempt_lost`].
-    pub(crate) fn on_attempt_lost(
-        &self,
-        version: Option<Timestamp>,
-        error: Option<&Error>,
-        reason: &str,
-    ) {
+    pub(crate) fn on_attempt_lost(&self, version: Option<Timestamp>, cause: LossCause<'_>) {
         if let Some(SpanRef::Owned(span)) = &self.span {
-            span.on_attempt_lost(version, error, reason);
+            span.on_attempt_lost(version, cause);
         }
     }
 

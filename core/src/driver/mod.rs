@@ -146,6 +146,8 @@ pub use crate::telemetry::metrics::{
 pub use crate::telemetry::trace::{TraceCategories, TraceEvent};
 pub use crate::wire::context::{AttemptContext, RequestContext};
 pub use action::{Action, Endpoint, HttpCall, Payload, Received, Reply, ResponseStream, Rpc};
+#[doc(hidden)]
+pub use contract::LossCause;
 pub use contract::{Driver, Span, Task, Ticket};
 pub use io::Io;
 pub use request_stream::{RequestSender, RequestStream};

@@ -118,14 +118,6 @@ impl Driver for Called {
     fn measure(&self, _: &Measure<'_>) {
         self.0.push("measure");
     }
-
-    fn on_feed_result(
-        &self,
-        _: &mut dyn Iterator<Item = (&tikv_core::Key, Option<&tikv_core::Value>)>,
-        _: Option<&tikv_core::Error>,
-    ) {
-        self.0.push("feed");
-    }
 }
 
 #[test]
@@ -144,8 +136,6 @@ fn a_wrapper_forwards_every_method() {
     driver.measure(&Measure::Feed(FeedMeasure::Pass));
     let expected = ["cancel", "spawn", "reconnect", "report", "span", "measure"];
     assert_eq!(calls.take(), expected);
-    driver.on_feed_result(&mut std::iter::empty(), None);
-    assert_eq!(calls.take(), ["feed"]);
 
     // The inner driver does not know these tickets.
     driver.cancel(Wrapper::HANDLED);

@@ -172,12 +172,4 @@ impl Driver for Wrapper {
         (self.measure)(measure);
         self.inner.measure(measure);
     }
-
-    fn on_feed_result(
-        &self,
-        changes: &mut dyn Iterator<Item = (&tikv_core::Key, Option<&tikv_core::Value>)>,
-        error: Option<&tikv_core::Error>,
-    ) {
-        self.inner.on_feed_result(changes, error);
-    }
 }

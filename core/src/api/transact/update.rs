@@ -9,7 +9,7 @@ use crate::api::transaction::{Transaction, TransactionOptions, WriteIntent};
 use crate::api::transaction_client::TransactionClient;
 use crate::base::{Committed, Error, Key, Mutex, Result, Value};
 use crate::call::counted;
-use crate::driver::Io;
+use crate::driver::{Io, LossCause};
 use crate::group::{MemberStep, MemberWork};
 use crate::telemetry::metrics::CallResult;
 use crate::txn::contention::CallKind;
@@ -249,7 +249,7 @@ async fn update_in_group<E>(
                 is_committed,
             } => {
                 if last_run.is_some() {
-                    io.on_attempt_lost(None, None, "its group has made another attempt");
+                    io.on_attempt_lost(None, LossCause::NotInGroup);
                 }
                 let returned = change.lock()(previous.clone());
                 // A closure that has failed writes nothing.
@@ -263,7 +263,7 @@ async fn update_in_group<E>(
             }
             MemberStep::Alone => {
                 if last_run.is_some() {
-                    io.on_attempt_lost(None, None, "it has left its group");
+                    io.on_attempt_lost(None, LossCause::NotInGroup);
                 }
                 return Ok(GroupOutcome::RunAlone);
             }
@@ -271,7 +271,8 @@ async fn update_in_group<E>(
         }
     };
     drop(member);
-    let Some(committed) = client.result_in_group(io, ended).await? else {
+    let Some(committed) = client.settle_group_result(io, ended).await? else {
+        io.on_attempt_lost(None, LossCause::NotInGroup);
         return Ok(GroupOutcome::RunAlone);
     };
     Ok(match last_run {

@@ -1,6 +1,7 @@
 //! The details of an undetermined result.
 
 use std::fmt;
+use std::time::Duration;
 
 use super::Error;
 use super::commit_token::CommitToken;
@@ -17,6 +18,8 @@ pub struct Undetermined {
     /// The last error.
     pub cause: Error,
     pub(crate) token: Option<CommitToken>,
+    /// The limit of `with_auto_settle`, if the client has failed to settle the commit.
+    pub(crate) settle_limit: Option<Duration>,
 }
 
 impl Undetermined {
@@ -27,6 +30,7 @@ impl Undetermined {
             commit_ts,
             cause,
             token: None,
+            settle_limit: None,
         }
     }
 
@@ -65,6 +69,9 @@ impl fmt::Display for Undetermined {
         }
         if !commit_ts.is_zero() {
             write!(f, " at {commit_ts}")?;
+        }
+        if let Some(limit) = self.settle_limit {
+            write!(f, ", and `with_auto_settle({limit:?})` could not settle it")?;
         }
         write!(
             f,

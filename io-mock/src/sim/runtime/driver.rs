@@ -10,7 +10,6 @@ use tikv_core::driver::{
     Task, Ticket,
 };
 use tikv_core::wire::Command;
-use tikv_core::{Error, Key, Value};
 
 use crate::request::{coprocessor_stream, spill_file, watch};
 use crate::sim::client_id::ClientId;
@@ -331,15 +330,6 @@ impl Driver for SimDriver {
             return None;
         }
         call_span::begin(&self.client.shared, self.client.id, call)
-    }
-
-    fn on_feed_result(
-        &self,
-        changes: &mut dyn Iterator<Item = (&Key, Option<&Value>)>,
-        error: Option<&Error>,
-    ) {
-        let mut state = self.client.shared.lock();
-        state.on_feed_result(self.client.id, changes, error);
     }
 
     fn report(&self, event: &Event) {

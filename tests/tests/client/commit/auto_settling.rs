@@ -7,7 +7,7 @@ use futures_util::future::{join, join_all};
 use tikv_core::error::Undetermined;
 use tikv_core::wire::Response;
 use tikv_core::{
-    Error, Outcome, Result, Transaction, TransactionClient, TransactionOptions, Update,
+    CommitMode, Error, Outcome, Result, Transaction, TransactionClient, TransactionOptions, Update,
 };
 use tikv_mock::{Failure, Sim};
 use tikv_proto::kvrpcpb::{CheckTxnStatusResponse, KeyError};
@@ -215,6 +215,7 @@ fn a_commit_stays_undetermined_with_its_token_only_when_the_limit_has_passed() {
             let took = sim.now().since(began);
             assert!((LIMIT..=LIMIT + SECOND).contains(&took), "{took:?}");
             assert!(matches!(commit.cause, Error::DeadlineExceeded(_)));
+            assert!(commit.to_string().contains("`with_auto_settle(30s)`"));
             clear_rules(&sim);
             let outcome = client
                 .with_retries(true)
@@ -263,6 +264,60 @@ fn a_limit_of_zero_or_a_closed_client_leaves_a_commit_undetermined() {
         let (put, _) = join(client.put("b", "v"), close).await;
         assert_eq!(undetermined(put).cause, Error::Closed);
         assert_eq!(requests.count("CheckTxnStatus"), 0);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_status_request_without_a_response_is_sent_again_within_the_limit() {
+    calm(&[]).run(async |sim| {
+        let client = settling_client(&sim).await?;
+        fail(&sim, "Prewrite", Failure::LoseReply);
+        fail_once(&sim, "CheckTxnStatus", Failure::Delay(LIMIT * 2));
+        let began = sim.now();
+        assert_eq!(client.put("key", "v").await?.mode, CommitMode::Unknown);
+        assert!(sim.now().since(began) < SECOND * 7);
+        Ok(())
+    });
+}
+
+#[test]
+fn closing_the_client_ends_the_requests_of_a_call_that_settles() {
+    calm(&[]).run(async |sim| {
+        let client = settling_client(&sim).await?;
+        let requests = Requests::record(&sim);
+        fail(&sim, "Prewrite", Failure::LoseReply);
+        fail(&sim, "CheckTxnStatus", Failure::NotLeader);
+        let close = async {
+            sim.sleep(SECOND * 2).await;
+            client.clone().close(Duration::ZERO).await;
+            sim.sleep(SECOND / 10).await;
+            requests.count("CheckTxnStatus")
+        };
+        let began = sim.now();
+        let (put, sent) = join(client.put("key", "v"), close).await;
+        assert_eq!(undetermined(put).cause, Error::Closed);
+        assert!(sim.now().since(began) < SECOND * 3);
+        sim.sleep(LIMIT).await;
+        assert_eq!(requests.count("CheckTxnStatus"), sent);
+        Ok(())
+    });
+}
+
+#[test]
+fn the_calls_of_a_group_share_the_requests_that_settle_its_commit() {
+    calm(&[]).run(async |sim| {
+        let client = settling_client(&sim).await?.with_group_commit();
+        client.put("key", "v").await?;
+        let requests = Requests::record(&sim);
+        fail(&sim, "Prewrite", Failure::Delay(SECOND * 5));
+        let puts = join_all((0..200).map(|key| client.put(key.to_string(), "v"))).await;
+        assert!(
+            puts.iter()
+                .all(|put| put.as_ref().is_err_and(Error::is_temporary))
+        );
+        let checks = requests.count("CheckTxnStatus");
+        assert!((1..=8).contains(&checks), "{checks}");
         Ok(())
     });
 }

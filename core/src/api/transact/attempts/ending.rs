@@ -6,6 +6,7 @@ use super::{AttemptEnd, TxnAttempts, unexpected};
 use crate::api::transaction::{Contention, Mode, Transaction};
 use crate::base::{Committed, Error, Instant, Key, Result, Why, boxed};
 use crate::commit::Purpose;
+use crate::driver::LossCause;
 use crate::plant;
 use crate::task::{poll_checked, sleep};
 use crate::txn::contention::{
@@ -215,13 +216,12 @@ impl TxnAttempts<'_> {
             members.on_lost(loss.error.as_ref());
         }
         txn.abandon();
-        let reason = match loss.reason {
-            LossReason::Yielded => "another call of its client has the turn on a key",
-            _ => "another transaction has written or locked a key",
+        let cause = match &loss.error {
+            Some(error) => LossCause::Failed(error),
+            None if loss.reason == LossReason::Yielded => LossCause::Yielded,
+            None => LossCause::Discarded,
         };
-        let version = Some(txn.reader().version());
-        self.io
-            .on_attempt_lost(version, loss.error.as_ref(), reason);
+        self.io.on_attempt_lost(Some(txn.reader().version()), cause);
 
         let mut attempt = LostAttempt {
             uses_start_ts: txn.is_start_ts_read(),

@@ -68,7 +68,7 @@ impl TransactionClient {
                 && let MemberStep::Done(ended) = member.next_step().await
             {
                 drop(member);
-                if let Some(committed) = self.result_in_group(io, ended).await? {
+                if let Some(committed) = self.settle_group_result(io, ended).await? {
                     return Ok(committed);
                 }
             }
@@ -80,7 +80,7 @@ impl TransactionClient {
 
     /// The result of a call whose group has `ended`, after it has left the queue. `None` if the
     /// call has settled the group's commit as not committed, and has time to run alone.
-    pub(super) async fn result_in_group(
+    pub(super) async fn settle_group_result(
         &self,
         io: &Io<'_>,
         ended: Result<Committed>,

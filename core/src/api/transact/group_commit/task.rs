@@ -56,7 +56,7 @@ impl GroupTask {
             client: client.with(|options| {
                 // Each member keeps its own deadline, and its own limit for settling.
                 options.timeout = None;
-                options.auto_settle = Duration::ZERO;
+                options.auto_settle = None;
                 options.backoff_cause = Some(group.backoff_cause);
                 // Only a transaction in one request can commit in one phase.
                 if options.config.txn.commit_batch_bytes < GROUP_BYTES_MAX {
