@@ -82,6 +82,9 @@ pub(crate) trait Host: Any + Send + Sync {
     /// Changes the configuration of a new client.
     fn adjust_config(&self, _config: &mut ProtocolConfig) {}
 
+    /// Applies the writes that a fault has acknowledged early. A client would wait for those.
+    fn apply_acknowledged_writes(&self) {}
+
     /// Moves the clock of the cluster forward.
     fn advance_time(&self, by: Duration);
 
@@ -127,7 +130,9 @@ impl Cluster {
             let mut keyspaces = cluster.pd().keyspaces();
             keyspaces.find_map(|(id, meta)| (meta.name == name).then_some(id))
         });
-        let id = id.unwrap_or_else(|| panic!("there is no keyspace {name}"));
+        let id = id.unwrap_or_else(|| {
+            panic!("there is no keyspace {name}; create it with `keyspace` of `Simulation` or `ClusterBuilder`")
+        });
         let mut cluster = self.clone();
         cluster.keyspace = Some(Keyspace::Id(id));
         cluster
@@ -137,8 +142,9 @@ impl Cluster {
     /// of production. Its options for the network, such as TLS, have no effect. If it names a
     /// keyspace, the handle is [in that keyspace](Self::in_keyspace).
     ///
-    /// In a simulation, the seed still varies the sizes of pages and batches, and the time to live
-    /// of locks, unless `config` has other values than the defaults for them.
+    /// In a simulation, the seed still varies the sizes of pages, batches and flushes, and the time
+    /// to live of locks, unless `config` has other values than the defaults for them. A run with
+    /// `Fault::Gc` limits `txn.max_age` to ten minutes.
     ///
     /// ```
     /// use tikv_mock::{Cluster, ProtocolConfig, Result};
@@ -177,6 +183,13 @@ impl Cluster {
         self.host.adjust_config(&mut config);
         config.keyspace = self.keyspace.clone();
         config
+    }
+
+    /// As [`with`](Self::with), for an access to data. It sees every write that was acknowledged.
+    fn with_data<T>(&self, act: impl FnOnce(&mut ClusterState, u64) -> T) -> T {
+        assert_outside_hook();
+        self.host.apply_acknowledged_writes();
+        self.with(act)
     }
 
     /// A key of transactions as requests to TiKV have it.
@@ -226,14 +239,14 @@ impl Cluster {
     /// remain briefly.
     pub fn put(&self, key: impl Into<Key>, value: impl Into<Value>) {
         let (key, value) = (self.stored(key), value.into());
-        self.with(|cluster, now_ms| by_key::put(cluster, now_ms, &key, &value));
+        self.with_data(|cluster, now_ms| by_key::put(cluster, now_ms, &key, &value));
     }
 
     /// The committed value of a key, without a client; `None` if it has none. Raw values are read
     /// with a [`raw_client`](Self::raw_client).
     pub fn get(&self, key: impl Into<Key>) -> Option<Bytes> {
         let key = self.stored(key);
-        self.with(|cluster, _| by_key::get(cluster, &key))
+        self.with_data(|cluster, _| by_key::get(cluster, &key))
     }
 
     /// Leaves a lock on a key, as a client does that crashes while it commits. Others can remove it
@@ -244,7 +257,7 @@ impl Cluster {
     /// The key is locked already.
     pub fn leave_lock(&self, key: impl Into<Key>, ttl: Duration) {
         let key = self.stored(key);
-        self.with(|cluster, now_ms| by_key::leave_lock(cluster, now_ms, &key, ttl));
+        self.with_data(|cluster, now_ms| by_key::leave_lock(cluster, now_ms, &key, ttl));
     }
 
     /// Checks that no transaction has left a lock, in any keyspace. Locks of committed transactions
@@ -254,7 +267,7 @@ impl Cluster {
     ///
     /// With the keys that are locked, if there are any.
     pub fn assert_no_locks(&self) {
-        let locked = self.with(|cluster, _| by_key::locked_keys(cluster));
+        let locked = self.with_data(|cluster, _| by_key::locked_keys(cluster));
         assert!(locked.is_empty(), "locked keys: {locked:?}");
     }
 
@@ -269,7 +282,7 @@ impl Cluster {
     /// stay (client-go: `SplitKeys`).
     pub fn split_evenly(&self, range: impl Into<KeyRange>, count: usize) {
         let (range, prefix) = (range.into(), self.stored(Key::EMPTY));
-        let keys: Vec<Key> = self.with(|cluster, _| {
+        let keys: Vec<Key> = self.with_data(|cluster, _| {
             let stored = cluster.engine().histories(&Bytes::new(), &Bytes::new());
             let stored = stored.map(|(key, _)| Key::from(key.decode()));
             let live = stored.filter(|key| by_key::get(cluster, key).is_some());

@@ -520,6 +520,7 @@ fn http_status(error: &tikv::Error) -> u16 {
         tikv::ErrorKind::Conflict | tikv::ErrorKind::Constraint => 409,
         // The write may have taken effect, so the caller must not simply repeat it.
         tikv::ErrorKind::Undetermined => 500,
+        tikv::ErrorKind::Restart => 503,
         // `Closed` reaches the requests that still run when this instance shuts down.
         _ if error.is_temporary() || *error == tikv::Error::Closed => 503,
         _ => 500,

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use super::false_alarms;
+use super::hints::hints;
 use super::state::SimState;
 use super::trace::call_log::CallEnding;
 use super::trace::call_log::excerpt::excerpt;
@@ -41,18 +41,24 @@ pub(super) fn finish_log(state: &mut SimState) -> Option<Vec<LogLine>> {
             }
         }
     }
+    state.call_log = Some(log);
     Some(lines)
 }
 
 impl ApplicationReport {
-    /// The report of a run that has failed with this `message`. `is_own` is set if the application
-    /// or its test has found the failure, and not a check of the simulator.
-    pub(super) fn of(state: &SimState, log: &[LogLine], message: &str, is_own: bool) -> Self {
+    /// The report of a run that has failed with this `message`. `is_from_application` is set if the
+    /// application or its test has found the failure, and not a check of the simulator.
+    pub(super) fn of(
+        state: &SimState,
+        log: &[LogLine],
+        message: &str,
+        is_from_application: bool,
+    ) -> Self {
         ApplicationReport {
             faults: describe_faults(state),
             calls: excerpt(log, message),
             cluster: describe_cluster(state),
-            hints: false_alarms::hints(state, is_own),
+            hints: hints(state, is_from_application),
         }
     }
 }

@@ -375,7 +375,6 @@ impl Sim {
     /// In [`simulate`](crate::simulate), it then waits as [`stop_faults`](Self::stop_faults) does.
     pub async fn faults_ended(&self) {
         self.cluster_repaired().await;
-        self.shared.lock().faults.has_awaited_end = true;
         let keyspaces = self.shared.lock().faults.full_recovery.clone();
         if let Some(keyspaces) = keyspaces {
             self.wait_for_recovery(&keyspaces).await;

@@ -1,16 +1,25 @@
-//! Hints for a failure that may be due to the simulation, and not to a bug of the application.
+//! Hints at the cause of a failure, above all if it may be due to the simulation and not to a bug of
+//! the application.
 //!
 //! A report has only the faults without which the run would pass. So a fault in it is a cause.
 
 use super::fault_plan::list::Fault;
 use super::state::SimState;
 use super::state::processes::ProcessStage;
+use super::trace::call_log::CallLog;
 
-/// The hints for a failed run. `is_own`: the application or its test has found the failure.
-pub(super) fn hints(state: &SimState, is_own: bool) -> Vec<String> {
+/// The hints for a failed run. `is_from_application`: the application or its test has found the
+/// failure.
+pub(super) fn hints(state: &SimState, is_from_application: bool) -> Vec<String> {
     let mut hints = Vec::from_iter(surviving_tasks(state));
-    if is_own {
-        hints.extend(skipped_time(state));
+    if is_from_application {
+        hints.extend(state.possible_lost_update());
+        hints.extend(
+            state
+                .call_log
+                .as_ref()
+                .and_then(|log| skipped_time(state, log)),
+        );
         hints.extend(stuck_commit(state));
     }
     hints
@@ -31,25 +40,31 @@ fn surviving_tasks(state: &SimState) -> Option<String> {
     ))
 }
 
-fn skipped_time(state: &SimState) -> Option<String> {
+fn skipped_time(state: &SimState, log: &CallLog) -> Option<String> {
     let mut events = state.fault_events.happened().iter();
     let (at, event) = events.find(|(_, it)| matches!(it.fault, Fault::Gc | Fault::TsoJump))?;
-    Some(format!(
-        "at {} ms, `Fault::{:?}` moves PD's clock ahead, but not tokio's clock or `sim.now()`. If \
-         the test expects a time window or an expiry not to have passed, that jump is the likely \
-         cause. Measure with PD's clock in the test too, or exclude that fault.",
+    let jump = format!(
+        "at {} ms, `Fault::{:?}` moves PD's clock ahead, but not tokio's clock or `sim.now()`",
         at.as_millis(),
         event.fault,
+    );
+    if log.has_too_old_call() {
+        return Some(format!(
+            "{jump}. GC has then passed a running call. Such a call fails as too old, or stays \
+             undetermined even with `with_auto_settle`. A long pause can do that in production."
+        ));
+    }
+    Some(format!(
+        "{jump}. If the test expects a time window or an expiry not to have passed, that jump is \
+         the likely cause. Measure with PD's clock in such a test, or exclude that fault."
     ))
 }
 
 fn stuck_commit(state: &SimState) -> Option<String> {
     let mut events = state.fault_events.happened().iter();
     events.find(|(_, it)| it.fault == Fault::UndeterminedCommit)?;
-    (state.now > state.faults.phase_end && state.faults.stuck_commits.may_outlast).then(|| {
-        "`Fault::UndeterminedCommit` can delay a commit until its retries end, after the other \
-         faults. The application must handle `Undetermined`. But if the test only expects each \
-         call to succeed, or to end in time, that fault is the likely cause: exclude it."
-            .to_owned()
-    })
+    let hint = "`Fault::UndeterminedCommit` gives a commit no result until its timeout or its \
+        retries end, which can take longer than the other faults. The application must handle \
+        `Undetermined`. If only the test assumes that no commit ends so, exclude that fault.";
+    Some(hint.to_owned())
 }

@@ -53,8 +53,8 @@ mod client_id;
 mod config;
 mod context;
 mod digest;
-mod false_alarms;
 mod fault_plan;
+mod hints;
 mod lock_expiry;
 mod operations;
 #[cfg(any(test, feature = "workloads"))]

@@ -54,7 +54,7 @@ pub(crate) struct ApplicationPlan {
     /// The probability that a key of the application starts a region.
     pub(crate) split_probability: Ppm,
     /// Whether a commit may stay stuck after the other faults have ended.
-    pub(crate) has_overtime: bool,
+    pub(crate) may_outlast_fault_phase: bool,
 }
 
 impl ApplicationPlan {
@@ -63,7 +63,7 @@ impl ApplicationPlan {
         let rng = &mut SimRng::stream(config.seed, "profile");
         let duration = limit.unwrap_or(FAULT_DURATION);
         let mut plan = ApplicationPlan {
-            has_overtime: limit.is_none(),
+            may_outlast_fault_phase: limit.is_none(),
             ..ApplicationPlan::default()
         };
         config.regions = 1;
@@ -146,7 +146,7 @@ mod tests {
                 let duration = Duration::from_secs(seconds);
                 let mut config = SimConfig::of(seed, allowed);
                 let plan = ApplicationPlan::draw(&mut config, allowed, Some(duration));
-                assert!(!plan.has_overtime);
+                assert!(!plan.may_outlast_fault_phase);
                 let aimed = plan.aims.iter().map(|aim| aim.fault());
                 let split = (plan.split_probability > 0).then_some(Fault::Split);
                 for fault in config.faults.faults().iter().chain(aimed).chain(split) {

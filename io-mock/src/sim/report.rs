@@ -122,7 +122,7 @@ impl FailureKind {
     }
 
     /// Whether the application or its test has found the failure, and not a check of the simulator.
-    pub(crate) fn is_own(&self) -> bool {
+    pub(crate) fn is_from_application(&self) -> bool {
         matches!(self.rule(), "panic" | APPLICATION_FAILED)
     }
 
@@ -199,7 +199,9 @@ impl Failure {
             FailureKind::Panic(message) => panics::location_of(message),
             _ => None,
         };
-        let report = |calls| ApplicationReport::of(state, calls, &kind.to_string(), kind.is_own());
+        let report = |calls| {
+            ApplicationReport::of(state, calls, &kind.to_string(), kind.is_from_application())
+        };
         Failure {
             location,
             application: calls.map(report),

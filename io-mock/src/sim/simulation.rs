@@ -84,6 +84,7 @@ impl Simulation {
 
     /// Sets the virtual time within which the faults end, at most 24 h. By default that is 20 s,
     /// and only [`Fault::UndeterminedCommit`](crate::Fault::UndeterminedCommit) can last longer.
+    /// Once you set a duration, even 20 s, that fault ends within it too.
     ///
     /// One pause or outage can last all of this time. Choose about twice the longest timeout or
     /// lease that is to expire.

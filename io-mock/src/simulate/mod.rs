@@ -1,6 +1,7 @@
 //! Simulation tests: one body over many seeds, each checked, the first failure made small.
 
 mod progress;
+mod stopped_runs;
 mod warnings;
 
 use std::collections::BTreeSet;
@@ -17,9 +18,11 @@ use futures_util::future::LocalBoxFuture;
 use tikv_core::{KeyRange, Result};
 
 use self::progress::Progress;
-use self::warnings::{Observations, stops_at_stuck_commit};
+use self::stopped_runs::is_stopped_by_stuck_commit;
+use self::warnings::Observations;
 use crate::check::{CheckResult, Violation};
 use crate::sim::runtime::panics::{install_hook, quietly};
+use crate::sim::state::faults::state::StuckOutcome;
 use crate::sim::{
     APPLICATION_FAILED, Failure, FailureKind, FaultEvent, RunLimits, SeededRun, Sim, Simulation,
     shrink_fault_events,
@@ -67,10 +70,12 @@ use crate::sim::{
 /// A test that passes prints a warning to stderr in each of these cases, with what to change:
 ///
 /// - No commit has ended as undetermined.
-/// - The body has returned or unwrapped the error of a commit that
-///   [`Fault::UndeterminedCommit`](crate::Fault::UndeterminedCommit) has hit. That ends the run
-///   without its checks, but does not fail it.
-/// - A [process](Sim::process) has worked in tokio tasks, which can't be paused.
+/// - A kind of call that commits, such as `transact`, has never succeeded.
+/// - A run has failed only because of [`Fault::UndeterminedCommit`](crate::Fault::UndeterminedCommit),
+///   and would fail whether or not that commit was applied. The test then expects each call to
+///   succeed, or to end in time. To find that out, the seed runs up to three more times. A replay of
+///   the seed fails, and shows the report.
+/// - A [process](Sim::process) has used tokio tasks, which can't be paused.
 /// - A pessimistic transaction has read a key without a lock, and has overwritten a newer value.
 ///   Only you know whether that has lost an update.
 ///
@@ -220,7 +225,7 @@ impl Simulation {
                 File::create(&path).unwrap_or_else(|error| panic!("TIKV_SIM_HTML={path}: {error}"))
             });
             // Prints the panic of the run as well, with its source location.
-            let ended = self.run_once(seed, &limits, Detail::Notes { page }, body);
+            let ended = self.run_once(seed, &limits, RunMode::Notes { page }, body);
             observed = ended.map_err(|failure| failure.to_string())?;
         }
         Ok(observed.warnings_of_one_run(self))
@@ -234,17 +239,34 @@ impl Simulation {
         let limits = self.limits(None);
         // Tests do not capture this `stderr`.
         Progress::report(&self.name, PROGRESS_INTERVAL, io::stderr(), |progress| {
-            let run = |seed, limits: &RunLimits, detail| self.run_once(seed, limits, detail, body);
+            let run = |seed, limits: &RunLimits, mode| self.run_once(seed, limits, mode, body);
             let observed = Mutex::new(Observations::default());
             let lock = || observed.lock().unwrap_or_else(PoisonError::into_inner);
-            let observe = |seed| run(seed, &limits, Detail::Calls).map(|it| lock().add(it));
+            let observe = |seed| self.judge(seed, &limits, body).map(|it| lock().add(it));
             let tracked = |seed| progress.track(seed, || observe(seed));
             let Some((seed, failure)) = first_failure(runs, tracked) else {
                 return Ok(lock().warnings(self, runs));
             };
-            let again = |limits: &RunLimits, detail| quietly(|| run(seed, limits, detail).err());
+            let again = |limits: &RunLimits, mode| quietly(|| run(seed, limits, mode).err());
             Err(outside_of_runtimes(|| report(limits, failure, again)))
         })
+    }
+
+    /// Runs a seed of a search.
+    fn judge(
+        &self,
+        seed: u64,
+        limits: &RunLimits,
+        body: Body<'_>,
+    ) -> Result<Observations, Box<Failure>> {
+        let run = |mode| self.run_once(seed, limits, mode, body);
+        let fails_with = |outcome| run(RunMode::Forced(outcome)).is_err();
+        match run(RunMode::Calls) {
+            Err(failure) if is_stopped_by_stuck_commit(&failure, fails_with) => {
+                Ok(Observations::of_stopped(&failure))
+            }
+            ended => ended,
+        }
     }
 
     fn limits(&self, fault_events: Option<BTreeSet<FaultEvent>>) -> RunLimits {
@@ -258,7 +280,7 @@ impl Simulation {
         &self,
         seed: u64,
         limits: &RunLimits,
-        detail: Detail,
+        mode: RunMode,
         body: Body<'_>,
     ) -> Result<Observations, Box<Failure>> {
         let events = limits.fault_events.clone();
@@ -267,9 +289,12 @@ impl Simulation {
             .keyspaces
             .iter()
             .fold(Simulation::seed(seed), SeededRun::keyspace);
-        let logs_notes = matches!(detail, Detail::Notes { .. });
-        if let Detail::Notes { page: Some(page) } = detail {
-            run = run.html_timeline(page);
+        let logs_notes = matches!(mode, RunMode::Notes { .. });
+        let mut forced = None;
+        match mode {
+            RunMode::Notes { page: Some(page) } => run = run.html_timeline(page),
+            RunMode::Forced(outcome) => forced = Some(outcome),
+            RunMode::Calls | RunMode::Notes { page: None } => {}
         }
         let run = run
             .versions(self.versions.clone())
@@ -278,10 +303,9 @@ impl Simulation {
             .start_without_faults()
             .replay_command(format!("TIKV_SIM_SEED={repeat} cargo test {}", self.name));
         let mut observed = Observations::default();
-        let mut shared = None;
         let result = run.try_execute(|runner, sim| {
-            shared = Some(sim.shared.clone());
             sim.shared.lock().logs_notes = logs_notes;
+            sim.shared.lock().faults.stuck_commits.forced = forced;
             sim.shared.lock().faults.full_recovery = Some(self.keyspaces.clone());
             if let Err(violation) = runner.run(body(sim.clone()))? {
                 return Ok(Err(violation));
@@ -291,18 +315,7 @@ impl Simulation {
             observed = Observations::of(&sim.shared.lock());
             checked
         });
-        let Err(failure) = result else {
-            return Ok(observed);
-        };
-        let is_stopped = shared.is_some_and(|shared| {
-            let faults = &shared.lock().faults;
-            faults.stuck_commits.has_failed_call
-                && stops_at_stuck_commit(&failure.kind, faults.has_awaited_end)
-        });
-        if is_stopped {
-            return Ok(Observations::of_stopped(&failure));
-        }
-        Err(failure)
+        result.map(|_| observed)
     }
 }
 
@@ -311,19 +324,19 @@ impl Simulation {
 fn report(
     limits: RunLimits,
     failure: Box<Failure>,
-    run: impl Fn(&RunLimits, Detail) -> Option<Box<Failure>>,
+    run: impl Fn(&RunLimits, RunMode) -> Option<Box<Failure>>,
 ) -> String {
-    let repeat = |limits: &RunLimits, failure: &Failure, detail| {
-        run(limits, detail).filter(|again| {
+    let repeat = |limits: &RunLimits, failure: &Failure, mode| {
+        run(limits, mode).filter(|again| {
             again.report.digest == failure.report.digest && again.kind.rule() == failure.kind.rule()
         })
     };
     let repeats = |limits: &RunLimits, failure: &Failure| {
-        (0..REPETITIONS).all(|_| repeat(limits, failure, Detail::Calls).is_some())
+        (0..REPETITIONS).all(|_| repeat(limits, failure, RunMode::Calls).is_some())
     };
     // A closure of `Sim::log` may change the run, which is then reported without its lines.
     let with_notes = |limits: &RunLimits, failure: Box<Failure>| {
-        let again = repeat(limits, &failure, Detail::Notes { page: None });
+        let again = repeat(limits, &failure, RunMode::Notes { page: None });
         again.unwrap_or(failure).to_string()
     };
     // Each further run would take as long in real time.
@@ -335,7 +348,7 @@ fn report(
         return format!("{failure}{NOT_REPEATABLE}{advice}");
     }
     let at_same_line = |limits: &RunLimits| {
-        run(limits, Detail::Calls).filter(|it| it.location == failure.location)
+        run(limits, RunMode::Calls).filter(|it| it.location == failure.location)
     };
     let smallest = shrink_fault_events(limits.clone(), failure.clone(), at_same_line);
     if repeats(&smallest.limits, &smallest.failure) {
@@ -345,12 +358,14 @@ fn report(
     }
 }
 
-/// The content of a run's report.
-enum Detail {
-    /// The calls of the application.
+/// The way in which a seed is run.
+enum RunMode {
+    /// Its report has the calls of the application.
     Calls,
-    /// Also the lines of [`Sim::log`], and a timeline in `page`.
+    /// Its report also has the lines of [`Sim::log`], and a timeline in `page`.
     Notes { page: Option<File> },
+    /// All its stuck commits have this outcome.
+    Forced(StuckOutcome),
 }
 
 /// Runs `act`, on a new thread if the caller is an async test, in which tokio can't block. Other
@@ -569,13 +584,28 @@ mod tests {
     }
 
     #[test]
+    fn a_call_that_never_succeeds_is_a_warning() {
+        let test = Simulation::new("name").runs(2).faults(Faults::none());
+        let warnings = warnings(test, async |sim| {
+            let client = sim.client().await?;
+            client.put("k", "v").await?;
+            _ = client.insert("k", "v").await;
+            _ = client.transact(async |txn| txn.commit().await).await;
+            Ok(())
+        });
+        assert!(warnings.contains("no call of `transact`"), "{warnings}");
+        assert!(warnings.contains("commits or rolls back"), "{warnings}");
+        assert_eq!(warnings.lines().count(), 2, "{warnings}");
+    }
+
+    #[test]
     fn a_run_that_returns_the_error_of_a_stuck_commit_is_a_warning() {
         let warnings = warnings(with_only(Fault::UndeterminedCommit), async |sim| {
             let client = sim.client().await?;
             let puts = sim.race(8, async |n| client.put(n.to_string(), "v").await.map(drop));
             puts.await.into_iter().collect()
         });
-        assert!(warnings.contains("runs have stopped at"), "{warnings}");
+        assert!(warnings.contains("runs have failed only"), "{warnings}");
     }
 
     #[test]
@@ -613,7 +643,7 @@ mod tests {
                 };
                 sim.process("worker", main).await
             });
-            let expected = "the process \"worker\" works in tokio tasks";
+            let expected = "the process \"worker\" uses tokio tasks";
             assert_eq!(warnings.contains(expected), is_tokio, "{warnings}");
         }
     }

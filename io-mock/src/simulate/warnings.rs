@@ -1,17 +1,10 @@
 //! The warnings of a search that has passed: the things that its runs have not tested, or could not
 //! judge.
 
-use crate::check::unprotected_reads::overwritten_key;
-use crate::sim::state::SimState;
-use crate::sim::{Failure, FailureKind, Fault, Faults, Simulation};
+use std::collections::BTreeMap;
 
-/// The start of an undetermined error of the client and of the `tikv-client` layer, in both formats.
-const UNDETERMINED_TEXTS: [&str; 4] = [
-    "execution result undetermined",
-    "Undetermined(",
-    "committed or not is undetermined",
-    "UndeterminedError(",
-];
+use crate::sim::state::SimState;
+use crate::sim::{Failure, Fault, Faults, Simulation};
 
 /// The facts about one run, or about several. Each example is from the lowest seed that has one.
 #[derive(Debug, Default)]
@@ -20,9 +13,11 @@ pub(super) struct Observations {
     has_undetermined_commit: bool,
     /// The name of a process that has worked in tokio tasks.
     process_with_tasks: Option<(u64, String)>,
-    /// A key whose update may have been lost.
-    overwritten_key: Option<(u64, String)>,
-    /// The number of runs that have [stopped at an undetermined commit](stops_at_stuck_commit).
+    /// For each kind of call that commits: `None` if one has succeeded, or else a failure.
+    commit_failures: BTreeMap<&'static str, Option<(u64, String)>>,
+    /// The description of an update that may have been lost.
+    lost_update: Option<(u64, String)>,
+    /// The number of runs that have [stopped at an undetermined commit](super::stopped_runs).
     stopped_runs: u64,
     stopped_at: Option<(u64, String)>,
 }
@@ -32,14 +27,8 @@ impl Observations {
     pub(super) fn of(state: &SimState) -> Self {
         let example = |text: String| (state.config.seed, text);
         let log = state.call_log.as_ref();
-        let clients = &state.client_history;
-        let history = clients.recorder.lock();
-        let has_locks = history
-            .transactions
-            .iter()
-            .any(|it| !it.for_update.is_empty());
-        let truth = has_locks.then(|| state.ground_truth());
-        let key = truth.and_then(|it| overwritten_key(&history, &it, &clients.read_with_lock));
+        let failures = log.into_iter().flat_map(|log| log.commit_failures());
+        let failures = failures.map(|(call, failure)| (*call, failure.clone().map(example)));
         let process = state.processes.with_tokio_tasks().next();
         Observations {
             has_commit: log.is_some_and(|log| log.has_commit()),
@@ -47,12 +36,13 @@ impl Observations {
             has_undetermined_commit: log.is_some_and(|log| log.has_undetermined_commit())
                 || state.faults.stuck_commits.has_dropped_call,
             process_with_tasks: process.map(|(name, _)| example(name.to_owned())),
-            overwritten_key: key.map(|key| example(state.key_format().show(key))),
+            commit_failures: failures.collect(),
+            lost_update: state.possible_lost_update().map(example),
             ..Observations::default()
         }
     }
 
-    /// Observes a run that has [stopped at an undetermined commit](stops_at_stuck_commit).
+    /// Observes a run that has [stopped at an undetermined commit](super::stopped_runs).
     pub(super) fn of_stopped(failure: &Failure) -> Self {
         Observations {
             has_commit: true,
@@ -71,7 +61,13 @@ impl Observations {
         self.has_undetermined_commit |= run.has_undetermined_commit;
         self.stopped_runs += run.stopped_runs;
         keep_lowest(&mut self.process_with_tasks, run.process_with_tasks);
-        keep_lowest(&mut self.overwritten_key, run.overwritten_key);
+        for (call, failure) in run.commit_failures {
+            // `None` is the least, so one success is enough.
+            let known = self.commit_failures.remove(call);
+            let lowest = known.into_iter().chain([failure]).min().flatten();
+            self.commit_failures.insert(call, lowest);
+        }
+        keep_lowest(&mut self.lost_update, run.lost_update);
         keep_lowest(&mut self.stopped_at, run.stopped_at);
     }
 
@@ -85,11 +81,19 @@ impl Observations {
                 advice_for_undetermined(test)
             ));
         }
+        for (call, failure) in &self.commit_failures {
+            if let Some((seed, failure)) = failure {
+                warnings.push(format!(
+                    "no call of `{call}` has succeeded in {runs} runs, so its effect is not tested. \
+                     In seed {seed}, it has ended with: {failure}"
+                ));
+            }
+        }
         warnings.extend(self.warnings_of_runs(test, runs));
         warnings
     }
 
-    /// The warnings of a replay. A single run is not expected to have an undetermined commit.
+    /// The warnings of a replay. A single run is not expected to test everything.
     pub(super) fn warnings_of_one_run(&self, test: &Simulation) -> Vec<String> {
         self.warnings_of_runs(test, 1)
     }
@@ -99,9 +103,10 @@ impl Observations {
         let mut warnings = Vec::new();
         if let Some((seed, failure)) = &self.stopped_at {
             warnings.push(format!(
-                "{} of {runs} runs have stopped at the error of an undetermined commit, so their \
-                 later assertions did not run. Handle that error, as `with_auto_settle` does. The \
-                 first is seed {seed}: {failure}",
+                "{} of {runs} runs have failed only because a commit got no result, whether or not \
+                 it was applied. They count as passed, but nothing after that failure is tested. \
+                 Handle `Undetermined`, as `with_auto_settle` does, and allow for a commit of 100 s. \
+                 `TIKV_SIM_SEED={seed}` shows the first: {failure}",
                 self.stopped_runs
             ));
         }
@@ -114,16 +119,14 @@ impl Observations {
             .filter(|_| has_process_faults)
         {
             warnings.push(format!(
-                "the process {name:?} works in tokio tasks. The simulator can't pause them, and \
+                "the process {name:?} uses tokio tasks. The simulator can't pause them, and \
                  can't crash those of `tokio::spawn`, so bugs that need such a fault there are not \
                  found. Start them with `client.runtime().spawn`, or run them in `join!`."
             ));
         }
-        if let Some((seed, key)) = &self.overwritten_key {
+        if let Some((seed, description)) = &self.lost_update {
             warnings.push(format!(
-                "possible lost update in seed {seed}: a pessimistic transaction has read {key} \
-                 without a lock, and has then overwritten a newer value. If its write depends on \
-                 that read, read with `get_for_update`."
+                "possible lost update in seed {seed}: {description}"
             ));
         }
         warnings
@@ -137,62 +140,5 @@ fn advice_for_undetermined(test: &Simulation) -> &'static str {
         "Give the client a timeout below `fault_duration`, remove that option, or run more seeds"
     } else {
         "Commit within 20 s after the faults start, or run more seeds"
-    }
-}
-
-/// Whether a failure only passes on the error of a commit that [`Fault::UndeterminedCommit`] has
-/// hit. A program that returns that error has no bug, and its test can't expect the error if the
-/// client has no timeout and other faults are too short. Such a run is therefore a warning.
-///
-/// After the test `has_awaited_end` of the faults, a panic is more likely from a final check that
-/// prints the error.
-pub(super) fn stops_at_stuck_commit(kind: &FailureKind, has_awaited_end: bool) -> bool {
-    let message = match kind {
-        FailureKind::Violation(violation) if kind.is_own() => &violation.detail,
-        FailureKind::Panic(message) if message.starts_with("called `Result::unwrap()`") => message,
-        FailureKind::Panic(message) if !has_awaited_end && !message.starts_with("assert") => {
-            message
-        }
-        _ => return false,
-    };
-    UNDETERMINED_TEXTS.iter().any(|text| message.contains(text))
-}
-
-#[cfg(test)]
-mod tests {
-    use tikv_core::Error;
-    use tikv_core::error::Undetermined;
-
-    use super::*;
-    use crate::check::Violation;
-    use crate::sim::APPLICATION_FAILED;
-
-    #[test]
-    fn only_a_failure_that_passes_the_error_on_is_a_warning() {
-        let commit = Undetermined::new(1.into(), 0.into(), Error::Closed);
-        let error = Error::Undetermined(Box::new(commit));
-        let returned = |text| FailureKind::Violation(Violation::new(APPLICATION_FAILED, text));
-        let unwrapped = format!("called `Result::unwrap()` on an `Err` value: {error:?}");
-        let checked = Violation::new("lost commit", error.to_string());
-        for (kind, has_awaited_end, expected) in [
-            (returned(format!("no deposit: {error}")), true, true),
-            (returned("an undetermined order exists".into()), true, false),
-            (FailureKind::Panic(unwrapped), true, true),
-            (
-                FailureKind::Panic(format!("billed: {error:?}")),
-                false,
-                true,
-            ),
-            (FailureKind::Panic(format!("exists: {error}")), true, false),
-            (
-                FailureKind::Panic(format!("assertion {error}")),
-                false,
-                false,
-            ),
-            (FailureKind::Violation(checked), false, false),
-        ] {
-            let found = stops_at_stuck_commit(&kind, has_awaited_end);
-            assert_eq!(found, expected, "{kind}");
-        }
     }
 }

@@ -172,7 +172,10 @@ impl Caller {
                 self.sim.check_timeout(client, method.1, began, longest);
             }
             match &result {
-                Ok(_) => self.sim.note_call(method),
+                Ok(_) => {
+                    self.sim.note_call(method);
+                    self.count_settled(began);
+                }
                 Err(error) => self.check_error(called, began, error, servers),
             }
             self.check_count(called, result.as_ref().err(), counted);
@@ -245,6 +248,14 @@ impl Caller {
         };
         let detail = format!("`{}::{}` failed: {error}", call.receiver, call.name);
         self.sim.report(Violation::new(rule, detail));
+    }
+
+    /// Counts a call that has succeeded after its timeout, which only one that settles can do.
+    fn count_settled(&self, began: Instant) {
+        let is_late = |timeout| self.sim.now() > began + timeout;
+        if !self.settle_limit.is_zero() && self.timeout().is_some_and(is_late) {
+            self.sim.count("calls confirmed after their timeout");
+        }
     }
 
     /// Whether a call that `began` then has a documented reason not to have settled its commit.

@@ -26,7 +26,7 @@ const COUNTERS: u64 = 4;
 /// The most concurrent calls of a client.
 const CALLS_MAX: u64 = 4;
 /// The limits for settling. The short ones leave some commits undetermined.
-const SETTLE_LIMIT_MS: RangeInclusive<u64> = 100..=100_000;
+const SETTLE_LIMIT_MS: RangeInclusive<u64> = 5..=100_000;
 
 fn counter(number: u64) -> Key {
     Key::from(format!("once/{number}"))
@@ -60,10 +60,9 @@ pub(super) async fn run(sim: Sim) -> CheckResult {
     let mut counters = BTreeMap::new();
     for key in (0..COUNTERS).map(counter) {
         let value = snapshot.get(&key).await?.unwrap_or_default();
-        let ids = ids_of(&value);
-        ids.iter().for_each(|_| sim.count("stored increments"));
-        counters.insert(key, ids);
+        counters.insert(key, ids_of(&value));
     }
+    run.count_increments(&counters);
     let check = sim.check();
     check.protocol_checks()?;
     effects_match_results(&run.calls(), &counters, check.ground_truth())
@@ -97,7 +96,7 @@ impl Run {
         let last = client.must_succeed_after_faults(|client| {
             let run = self.clone();
             Box::pin(async move {
-                let settler = run.settler(client, None).await;
+                let settler = run.settler(client, None, true).await;
                 run.update(&settler, counter(0)).await
             })
         });
@@ -106,7 +105,9 @@ impl Run {
 
     async fn round(&self, client: &mut RecordedClient) {
         let timeout = draw_timeout(&self.sim, &mut client.rng);
-        let settler = self.settler(client, timeout).await;
+        // Without retries, a commit is undetermined before its timeout, so its call can run again.
+        let has_retries = client.rng.below(3) > 0;
+        let settler = self.settler(client, timeout, has_retries).await;
         let one_call = |_| {
             let mut rng = SimRng::stream(client.rng.next_u64(), "call");
             let (options, keeps_locks) = self.options(&mut rng);
@@ -124,7 +125,12 @@ impl Run {
         join_all(Vec::from_iter((0..count).map(one_call))).await;
     }
 
-    async fn settler(&self, recorded: &mut RecordedClient, timeout: Option<Duration>) -> Settler {
+    async fn settler(
+        &self,
+        recorded: &mut RecordedClient,
+        timeout: Option<Duration>,
+        has_retries: bool,
+    ) -> Settler {
         let (driver, client) = recorded.connected().await;
         let limit = Duration::from_millis(recorded.rng.log_uniform(SETTLE_LIMIT_MS));
         let mut client = set!(self.sim, client.with_auto_settle(limit));
@@ -135,8 +141,6 @@ impl Run {
         if has_group_commit {
             client = client.with_group_commit();
         }
-        // Without retries, a commit is undetermined long before its timeout, and its call runs again.
-        let has_retries = timeout.is_none() || recorded.rng.below(4) > 0;
         let caller = Caller::new(&self.sim, &driver, timeout).with_auto_settle(limit);
         Settler {
             caller: caller.with_retries(has_retries),
@@ -237,13 +241,27 @@ impl Run {
         };
         self.sim.log(|| format!("call {id} ends: {result:?}"));
         self.sim.count(kind);
-        if let OnceResult::Counted(counts) = &result {
-            counts
-                .iter()
-                .for_each(|_| self.sim.count("confirmed increments"));
-        }
         self.calls()[id].result = result;
         ended.map(drop)
+    }
+
+    /// Counts the increments for the summary of a run on a real cluster.
+    fn count_increments(&self, counters: &BTreeMap<Key, Vec<usize>>) {
+        let calls = self.calls();
+        for call in calls.iter() {
+            if let OnceResult::Counted(counts) = &call.result {
+                for _ in counts {
+                    self.sim.count("confirmed increments");
+                }
+            }
+        }
+        for id in counters.values().flatten() {
+            self.sim.count("stored increments");
+            if calls[*id].result == OnceResult::Unknown {
+                self.sim
+                    .count("stored increments of unsettled or dropped calls");
+            }
+        }
     }
 
     fn calls(&self) -> MutexGuard<'_, Vec<OnceCall>> {

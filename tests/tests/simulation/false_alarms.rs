@@ -1,5 +1,7 @@
 //! `simulate` passes correct programs, or its report says why it may be wrong.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
 use tikv::{KeyRange, Result, TransactionClient};
 use tikv_mock::{Fault, Faults, Sim, Simulation};
 use tikv_tests::searches::calm::SECOND;
@@ -67,19 +69,44 @@ fn a_feed_has_no_change_of_a_competing_transaction() {
     });
 }
 
-#[test]
-fn a_test_that_expects_no_errors_survives_a_commit_that_outlasts_the_retries() {
+fn with_stuck_commits() -> Simulation {
     let faults = Faults::none().with(Fault::UndeterminedCommit);
-    let simulation = Simulation::new("false_alarms").runs(12).faults(faults);
-    simulation.run(async |sim| {
-        let client = sim.client().await?;
-        let write_and_read = async |index| {
-            let key = format!("key/{index}");
-            client.put(key.as_str(), "v").await?;
-            client.get(key).await.map(drop)
+    Simulation::new("false_alarms").runs(8).faults(faults)
+}
+
+#[test]
+fn a_test_that_expects_commits_to_succeed_in_time_survives_one_that_outlasts_the_retries() {
+    for limit in [SECOND * 60, SECOND * 600] {
+        with_stuck_commits().run(async |sim| {
+            let client = sim.client().await?;
+            let puts = sim.race(4, async |key| client.put(key.to_string(), "v").await);
+            let results = tokio::time::timeout(limit, puts).await.expect("in time");
+            sim.stop_faults().await;
+            assert!(results.iter().all(Result::is_ok));
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_program_that_guesses_the_outcome_of_such_a_commit_fails() {
+    for guess in [false, true] {
+        let body = async |sim: Sim| {
+            let client = sim.client().await?;
+            let puts = sim.race(4, async |key| client.put(key.to_string(), "v").await);
+            for (key, result) in puts.await.into_iter().enumerate() {
+                let is_stored = sim.cluster().get(key.to_string()).is_some();
+                assert!(
+                    result.is_ok() || is_stored == guess,
+                    "wrong after {result:?}"
+                );
+            }
+            Ok(())
         };
-        sim.race(4, write_and_read).await.into_iter().collect()
-    });
+        let test = AssertUnwindSafe(|| with_stuck_commits().run(body));
+        let report: Box<String> = catch_unwind(test).unwrap_err().downcast().unwrap();
+        assert!(report.contains("wrong after"), "{report}");
+    }
 }
 
 #[test]
@@ -94,7 +121,12 @@ fn a_report_names_a_jump_of_the_clock_as_a_likely_cause() {
         }
         Ok(())
     });
-    assert!(report.contains("`Fault::Gc` moves PD's clock"), "{report}");
+    for part in [
+        "`Fault::Gc` moves PD's clock",
+        "that jump is the likely cause",
+    ] {
+        assert!(report.contains(part), "{report}");
+    }
 }
 
 #[test]
@@ -118,4 +150,20 @@ fn a_report_names_a_task_that_has_outlived_its_crash_as_the_likely_cause() {
     for part in ["\"importer\" has crashed", "The panic is in a tokio task"] {
         assert!(report.contains(part), "{report}");
     }
+}
+
+#[test]
+fn the_cluster_shows_a_write_that_was_acknowledged_before_it_was_applied() {
+    let faults = Faults::none().with(Fault::AsyncApply);
+    let simulation = Simulation::new("false_alarms").runs(12).faults(faults);
+    simulation.run(async |sim| {
+        let client = sim.client().await?;
+        sim.start_faults();
+        for value in ["1", "2", "3"] {
+            client.batch_put([("a", value), ("b", value)]).await?;
+            assert_eq!(sim.cluster().get("b"), Some(value.into()));
+            sim.cluster().assert_no_locks();
+        }
+        Ok(())
+    });
 }

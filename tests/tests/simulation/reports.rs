@@ -203,6 +203,20 @@ fn a_report_has_the_end_of_each_attempt() {
     let ends = ["attempt not committed", "→ WriteConflict", "x\" → Ok"];
     let lines = report.lines().filter(|line| !line.contains(" get: "));
     let ended = lines.filter(|line| ends.iter().any(|end| line.contains(end)));
-    assert!(report.contains("has the turn"), "{report}");
+    assert!(report.contains("is ahead in the queue"), "{report}");
     assert_eq!(ended.count(), runs.into_inner(), "{report}");
+}
+
+#[test]
+fn a_report_names_a_plain_read_before_an_overwrite() {
+    let report = failure(async |sim| {
+        let client = sim.client().await?;
+        let txn = client.begin_pessimistic().await?;
+        txn.get("count").await?;
+        client.put("count", "1").await?;
+        txn.put("count", "1").await?;
+        txn.commit().await?;
+        panic!("planted");
+    });
+    assert_in_order(&report, &["hint: ", r#""count" without a lock"#]);
 }

@@ -175,9 +175,10 @@ faults! {
     AsyncApply = "async apply",
     /// The GC safe point passes running transactions and snapshots.
     ///
-    /// PD's clock moves about ten minutes ahead, and the application's clock does not. Open transactions, snapshots and feeds
-    /// can then fail with a `…TooOld` error, which is neither retryable nor temporary. A barrier
-    /// protects its reader: those minutes do not count towards its time to live.
+    /// PD's clock moves about ten minutes ahead, and the application's clock does not. Open
+    /// transactions, snapshots and feeds can then fail with a `…TooOld` error, which is neither
+    /// retryable nor temporary. A barrier protects its reader: those minutes do not count towards
+    /// its time to live.
     Gc = "GC",
     /// The timestamp microservice is switched on or off, or its primary fails.
     TsoServiceChange = "TSO service change",
@@ -199,8 +200,8 @@ faults! {
     /// The keyspace of the clients is disabled for up to 2 minutes. It needs
     /// [`Sim::allow_disabled_keyspace`](crate::sim::Sim::allow_disabled_keyspace).
     KeyspaceDisabled = "keyspace disabled",
-    /// All requests of one commit get an error that leaves their effect open, until its call gives
-    /// up with `Undetermined`. The commit may or may not be applied. No other call gets the error.
+    /// All requests of one commit get an error that does not show whether they were applied, until
+    /// its call gives up with `Undetermined`. No other call gets that error.
     ///
     /// In `simulate`, this can outlast the other faults by up to 100 s, unless the test has set
     /// [`fault_duration`](crate::Simulation::fault_duration). So it also reaches clients without a

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use tikv_core::driver::{CallResult, Rpc, Span};
+use tikv_core::driver::{CallResult, LossCause, Rpc, Span};
 use tikv_core::wire::Response;
-use tikv_core::{Error, Key, Timestamp};
+use tikv_core::{Error, Key, Timestamp, Value};
 
 use super::panics::is_unwinding;
 use crate::sim::client_id::ClientId;
@@ -63,12 +63,19 @@ impl Span for LoggedSpan {
         }
     }
 
-    fn on_attempt_lost(&self, version: Option<Timestamp>, error: Option<&Error>, reason: &str) {
+    fn on_attempt_lost(&self, version: Option<Timestamp>, cause: LossCause<'_>) {
         let state = &mut *self.shared.lock();
         if let Some(log) = &mut state.call_log {
             let timeline = state.recorder.timeline.as_mut();
-            log.on_attempt_lost(state.now, self.call, version, (error, reason), timeline);
+            log.on_attempt_lost(state.now, self.call, version, cause, timeline);
         }
+    }
+
+    fn span_of_feed(&self) -> Option<Arc<dyn Span>> {
+        Some(Arc::new(FeedSpan {
+            shared: self.shared.clone(),
+            client: self.client,
+        }))
     }
 
     fn on_call_result(&self, result: CallResult, error: Option<&Error>) {
@@ -87,5 +94,26 @@ impl Drop for LoggedSpan {
         if !is_unwinding() {
             self.shared.lock().end_call(self.call, CallEnding::Dropped);
         }
+    }
+}
+
+/// The span through which the simulator follows the results of a change feed.
+struct FeedSpan {
+    shared: Arc<Shared>,
+    client: ClientId,
+}
+
+impl Span for FeedSpan {
+    fn in_scope(&self, report: &dyn Fn()) {
+        report();
+    }
+
+    fn on_feed_result(
+        &self,
+        changes: &mut dyn Iterator<Item = (&Key, Option<&Value>)>,
+        error: Option<&Error>,
+    ) {
+        let mut state = self.shared.lock();
+        state.on_feed_result(self.client, changes, error);
     }
 }

@@ -65,6 +65,13 @@ impl Host for Shared {
         }
     }
 
+    fn apply_acknowledged_writes(&self) {
+        let mut state = self.lock();
+        for region in std::mem::take(&mut state.faults.regions_applying_late) {
+            state.apply_pending_writes(region);
+        }
+    }
+
     fn advance_time(&self, by: Duration) {
         let mut state = self.lock();
         state.epoch_ms += by.as_millis() as u64;

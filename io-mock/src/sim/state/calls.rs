@@ -10,6 +10,7 @@ use super::SimState;
 use super::key_splits::KeySplits;
 use crate::address_book::Node;
 use crate::by_key;
+use crate::check::unprotected_reads::overwritten_key;
 use crate::cluster::request_hook;
 use crate::sim::client_id::ClientId;
 use crate::sim::fault_plan::aims::{Aims, Moment};
@@ -24,7 +25,7 @@ impl SimState {
         let seed = self.config.seed;
         self.aims = Aims::new(seed, self.config.faults.faults(), &plan.aims);
         self.key_splits = KeySplits::new(seed, plan.split_probability);
-        self.faults.stuck_commits.may_outlast = plan.has_overtime;
+        self.faults.stuck_commits.may_outlast_fault_phase = plan.may_outlast_fault_phase;
         self.call_log = Some(CallLog::default());
     }
 
@@ -124,10 +125,9 @@ impl SimState {
         };
         let has_failed = ending.is_failure();
         let stuck_commits = &mut self.faults.stuck_commits;
-        if let Some(start_ts) = log.committed_by(call)
+        if let Some(start_ts) = log.start_ts_of_commit(call)
             && stuck_commits.release(start_ts)
         {
-            stuck_commits.has_failed_call |= ending.is_undetermined();
             stuck_commits.has_dropped_call |= ending == CallEnding::Dropped;
         }
         let confirmed = log
@@ -171,6 +171,20 @@ impl SimState {
         for call in calls.unwrap_or_default() {
             self.end_call(call, CallEnding::Interrupted);
         }
+    }
+
+    /// Describes a write of the application that may have lost an update, if there is one.
+    pub(crate) fn possible_lost_update(&self) -> Option<String> {
+        let history = self.client_history.recorder.lock();
+        let mut transactions = history.transactions.iter();
+        let has_locks = transactions.any(|txn| !txn.for_update.is_empty());
+        let truth = has_locks.then(|| self.ground_truth())?;
+        let key = overwritten_key(&history, &truth, &self.client_history.read_with_lock)?;
+        Some(format!(
+            "a pessimistic transaction has read {} without a lock, and has then overwritten a \
+             newer value. If its write depends on that read, read with `get_for_update`.",
+            self.key_format().show(key)
+        ))
     }
 
     /// Writes a line to the event log, which a report also shows between the calls.

@@ -617,11 +617,13 @@ impl SimState {
         }
         let after = self.fault_events.rng(Fault::AsyncApply).duration(APPLY);
         self.schedule(after, Event::FaultEffect(FaultEffect::Apply(region)));
+        self.faults.regions_applying_late.insert(region);
         self.recorder.hit(CoveragePoint::AppliedAfterResponse);
     }
 
     /// Applies the writes that a region has acknowledged.
     pub(crate) fn apply_pending_writes(&mut self, region: RegionId) {
+        self.faults.regions_applying_late.remove(&region);
         let now_ms = self.now_ms();
         self.cluster.apply_pending_writes(now_ms, region);
     }

@@ -58,13 +58,13 @@ pub(crate) struct FaultState {
     /// When its state has last changed.
     pub(crate) keyspace_changed: Option<Instant>,
     pub(crate) stuck_commits: StuckCommits,
+    /// The regions that have acknowledged a write before applying it.
+    pub(crate) regions_applying_late: BTreeSet<RegionId>,
     pub(crate) competing_txns: Vec<CompetingTxn>,
     /// Whether competing transactions commit the values that are there already, instead of locks.
     pub(crate) rewrites_values: bool,
     /// Whether competing transactions may write new values.
     pub(crate) competing_writes_allowed: bool,
-    /// Whether the test has waited for the end of the faults, as it does before its final checks.
-    pub(crate) has_awaited_end: bool,
     /// Whether stalled connections are reset when faults end.
     pub(crate) resets_stalled_links: bool,
     /// The keyspaces of the run, if `Sim::stop_faults` also waits for late messages and resolves
@@ -88,11 +88,19 @@ pub(crate) struct AimedPartition {
 pub(crate) struct StuckCommits {
     by_start_ts: BTreeMap<u64, StuckCommit>,
     /// Whether a commit may stay stuck after the fault phase.
-    pub(crate) may_outlast: bool,
-    /// Whether the call of one of them has failed as undetermined.
-    pub(crate) has_failed_call: bool,
+    pub(crate) may_outlast_fault_phase: bool,
+    /// Replaces the outcome that the seed draws for each of them.
+    pub(crate) forced: Option<StuckOutcome>,
     /// Whether the application has dropped the call of one of them, as at a timeout of its own.
     pub(crate) has_dropped_call: bool,
+}
+
+/// The effect of the fault on a commit that it hits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StuckOutcome {
+    Applied,
+    NotApplied,
+    NotStuck,
 }
 
 #[derive(Clone, Copy)]

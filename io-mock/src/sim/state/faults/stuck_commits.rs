@@ -11,7 +11,7 @@ use tikv_core::driver::Instant;
 use tikv_core::wire::{Command, Response};
 use tikv_proto::kvrpcpb::CommitRole;
 
-use super::state::StuckCommit;
+use super::state::{StuckCommit, StuckOutcome};
 use crate::by_key;
 use crate::cluster::region::errors::stale_command;
 use crate::request;
@@ -21,7 +21,7 @@ use crate::sim::state::SimState;
 use crate::sim::trace::coverage::CoveragePoint;
 
 /// Longer than the backoff budget of a commit.
-const OVERTIME_MAX: Duration = Duration::from_secs(100);
+const STUCK_DURATION_MAX: Duration = Duration::from_secs(100);
 
 /// The error for a request of a stuck commit.
 pub(crate) enum StuckResponse {
@@ -76,7 +76,13 @@ impl SimState {
         {
             return None;
         }
-        let is_applied = self.fault_events.draw(self.now, fault, |rng| rng.bool())?;
+        let drawn = self.fault_events.draw(self.now, fault, |rng| rng.bool())?;
+        let is_applied = match self.faults.stuck_commits.forced {
+            None => drawn,
+            Some(StuckOutcome::Applied) => true,
+            Some(StuckOutcome::NotApplied) => false,
+            Some(StuckOutcome::NotStuck) => return None,
+        };
 
         let commit = StuckCommit {
             is_applied,
@@ -97,8 +103,8 @@ impl SimState {
     fn end_of_stuck_commit(&self, start_ts: u64) -> Instant {
         let log = self.call_log.as_ref();
         let is_awaited = log.is_some_and(|log| log.is_committing(start_ts));
-        if self.faults.stuck_commits.may_outlast && is_awaited {
-            return self.faults.phase_end.max(self.now + OVERTIME_MAX);
+        if self.faults.stuck_commits.may_outlast_fault_phase && is_awaited {
+            return self.faults.phase_end.max(self.now + STUCK_DURATION_MAX);
         }
         self.faults.phase_end
     }

@@ -2,7 +2,7 @@
 //! real outcome of each write known.
 
 use tikv_core::Error;
-use tikv_core::driver::Instant;
+use tikv_core::driver::{Instant, LossCause};
 
 use super::access::{KeyFormat, KeyUse};
 use super::{CallEnding, CallLog, LogEntry, LoggedCall};
@@ -194,7 +194,24 @@ fn name_of(ending: &CallEnding) -> String {
     }
 }
 
-pub(super) fn message_of(error: &Error) -> String {
+/// The message of a call's error, or else the name of its result.
+pub(super) fn describe_failure(ending: &CallEnding) -> String {
+    match ending {
+        CallEnding::Failed(error) => message_of(error),
+        other => name_of(other),
+    }
+}
+
+pub(super) fn describe_loss(cause: LossCause<'_>) -> String {
+    match cause {
+        LossCause::Failed(error) => message_of(error),
+        LossCause::Yielded => "another call of this client is ahead in the queue of a key".into(),
+        LossCause::Discarded => "another transaction has written or locked one of its keys".into(),
+        LossCause::NotInGroup => "its decision was not in the commit of its group".into(),
+    }
+}
+
+fn message_of(error: &Error) -> String {
     let mut message = error.to_string();
     if let Some((end, _)) = message.char_indices().nth(MESSAGE_CHARS_MAX) {
         message.replace_range(end.., "…");

@@ -13,7 +13,7 @@ pub(crate) mod lines;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use tikv_core::driver::Instant;
+use tikv_core::driver::{Instant, LossCause};
 use tikv_core::wire::{Command, Response};
 use tikv_core::{Error, Timestamp};
 
@@ -87,8 +87,16 @@ impl CallEnding {
         }
     }
 
-    pub(crate) fn is_undetermined(&self) -> bool {
-        matches!(self, CallEnding::Failed(error) if error.is_undetermined())
+    fn is_too_old(&self) -> bool {
+        let cause = match self {
+            CallEnding::Failed(Error::Undetermined(commit)) => &commit.cause,
+            CallEnding::Failed(error) => error,
+            _ => return false,
+        };
+        matches!(
+            cause,
+            Error::SnapshotTooOld { .. } | Error::TransactionTooOld { .. }
+        )
     }
 }
 
@@ -102,6 +110,10 @@ pub(crate) struct CallLog {
     /// The transactions and snapshots, by their start timestamps.
     transactions: BTreeMap<u64, LoggedTxn>,
     has_undetermined_commit: bool,
+    /// Whether a call has failed because GC had passed its transaction or its snapshot.
+    has_too_old_call: bool,
+    /// For each kind of call that commits: `None` once one has succeeded, or else the first result.
+    commit_failures: BTreeMap<&'static str, Option<String>>,
 }
 
 enum LogEntry {
@@ -249,14 +261,14 @@ impl CallLog {
         }
     }
 
-    /// Adds a line for an attempt of a closure that has ended with an error, or for a reason. A
-    /// commit that has just failed with that error has a line already.
+    /// Adds a line for an attempt of a closure that is not committed. A commit that has just failed
+    /// has a line already.
     pub(crate) fn on_attempt_lost(
         &mut self,
         now: Instant,
         call: CallNumber,
         version: Option<Timestamp>,
-        (error, reason): (Option<&Error>, &str),
+        cause: LossCause<'_>,
         timeline: Option<&mut HtmlTimeline>,
     ) {
         let has_closure = |call: &&LoggedCall| matches!(call.label, "transact" | "update");
@@ -265,11 +277,11 @@ impl CallLog {
         };
         if let Some((at, LogEntry::Call(step, CallEnding::Failed(failure)))) = self.entries.back()
             && (*at, step.label, step.task) == (now, "commit", call.task)
-            && error == Some(failure)
+            && matches!(cause, LossCause::Failed(error) if error == failure)
         {
             return;
         }
-        let ending = CallEnding::AttemptLost(error.map_or(reason.into(), lines::message_of));
+        let ending = CallEnding::AttemptLost(lines::describe_loss(cause));
         let attempt = self.begin(now, call.client, call.task, call.label);
         let start_ts = version.map(Timestamp::as_u64);
         let start_ts = start_ts.filter(|ts| self.transactions.contains_key(ts));
@@ -278,7 +290,7 @@ impl CallLog {
     }
 
     /// The start timestamp of the transaction, if a running call is a commit that has sent a write.
-    pub(crate) fn committed_by(&self, call: CallNumber) -> Option<u64> {
+    pub(crate) fn start_ts_of_commit(&self, call: CallNumber) -> Option<u64> {
         let commit = self.running.get(&call).filter(|it| it.label == "commit")?;
         commit.start_ts
     }
@@ -286,7 +298,7 @@ impl CallLog {
     /// Whether a call waits for the commit of this transaction.
     pub(crate) fn is_committing(&self, start_ts: u64) -> bool {
         let mut calls = self.running.keys();
-        calls.any(|call| self.committed_by(*call) == Some(start_ts))
+        calls.any(|call| self.start_ts_of_commit(*call) == Some(start_ts))
     }
 
     /// Whether the application has sent a write of any transaction.
@@ -297,6 +309,15 @@ impl CallLog {
     /// Whether a commit has been undetermined, as far as its results and `settle` show that.
     pub(crate) fn has_undetermined_commit(&self) -> bool {
         self.has_undetermined_commit
+    }
+
+    pub(crate) fn has_too_old_call(&self) -> bool {
+        self.has_too_old_call
+    }
+
+    /// For each kind of call that commits: `None` if one has succeeded, or else the first result.
+    pub(crate) fn commit_failures(&self) -> &BTreeMap<&'static str, Option<String>> {
+        &self.commit_failures
     }
 
     /// Whether a call has sent a write of this transaction.
@@ -373,6 +394,8 @@ impl CallLog {
             call.start_ts = Some(commit.start_ts.as_u64());
             self.has_undetermined_commit = true;
         }
+        self.has_too_old_call |= ending.is_too_old();
+        self.note_commit_result(call.label, &ending);
         let is_routine = ending == CallEnding::Succeeded
             && call.keys.is_empty()
             && ROUTINE.contains(&call.label);
@@ -381,6 +404,23 @@ impl CallLog {
             self.push(now, LogEntry::Call(call, ending));
         }
         Some(client)
+    }
+
+    fn note_commit_result(&mut self, label: &'static str, ending: &CallEnding) {
+        if label != "commit" && !TRANSACTING.contains(&label) {
+            return;
+        }
+        match ending {
+            // A test may insert a key only to see that it exists.
+            CallEnding::Succeeded | CallEnding::Failed(Error::KeyExists { .. }) => {
+                self.commit_failures.insert(label, None);
+            }
+            CallEnding::Failed(_) | CallEnding::ClosureFailed => {
+                let first = self.commit_failures.entry(label);
+                first.or_insert_with(|| Some(lines::describe_failure(ending)));
+            }
+            _ => {}
+        }
     }
 
     /// Makes one entry of a call such as `put`, and of its step that has just ended with the same
