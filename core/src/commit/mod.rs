@@ -148,6 +148,8 @@ mod tests {
         ] {
             let drawn: BTreeSet<_> = names(diagrams.next().unwrap()).collect();
             let defined = enums.iter().flat_map(|(text, name)| variants(text, name));
+            // No commit is in this mode. It stands for any of the others.
+            let defined = defined.filter(|name| *name != "Unknown");
             assert_eq!(drawn, defined.collect());
         }
     }

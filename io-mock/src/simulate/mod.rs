@@ -595,7 +595,7 @@ mod tests {
         });
         assert!(warnings.contains("no call of `transact`"), "{warnings}");
         assert!(warnings.contains("commits or rolls back"), "{warnings}");
-        assert_eq!(warnings.lines().count(), 2, "{warnings}");
+        assert_eq!(warnings.lines().count(), 1, "{warnings}");
     }
 
     #[test]

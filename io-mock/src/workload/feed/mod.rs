@@ -101,7 +101,9 @@ pub(super) fn draw_cluster(run: SeededRun) -> SeededRun {
     let rng = &mut SimRng::stream(seed, "layout of feed");
     let one_in = [1, 2, 4, 12][rng.index(4)];
     let mut faults = Faults::none().with(Fault::ClientCrash);
-    for &fault in Fault::ALL.iter().filter(|_| rng.below(one_in) == 0) {
+    // A draw for a fault that the workload does not have would change the runs of recorded seeds.
+    let candidates = Faults::all().without(Fault::UndeterminedCommit);
+    for fault in candidates.iter().filter(|_| rng.below(one_in) == 0) {
         faults = faults.with(fault);
     }
     let run = match has_collector(seed) {

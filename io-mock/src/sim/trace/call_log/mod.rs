@@ -395,7 +395,7 @@ impl CallLog {
             self.has_undetermined_commit = true;
         }
         self.has_too_old_call |= ending.is_too_old();
-        self.note_commit_result(call.label, &ending);
+        self.note_commit_result(&call, &ending);
         let is_routine = ending == CallEnding::Succeeded
             && call.keys.is_empty()
             && ROUTINE.contains(&call.label);
@@ -406,7 +406,8 @@ impl CallLog {
         Some(client)
     }
 
-    fn note_commit_result(&mut self, label: &'static str, ending: &CallEnding) {
+    fn note_commit_result(&mut self, call: &LoggedCall, ending: &CallEnding) {
+        let label = call.label;
         if label != "commit" && !TRANSACTING.contains(&label) {
             return;
         }
@@ -416,8 +417,17 @@ impl CallLog {
                 self.commit_failures.insert(label, None);
             }
             CallEnding::Failed(_) | CallEnding::ClosureFailed => {
+                // A closure has probably returned the error of its last call.
+                let cause = match self.entries.back() {
+                    Some((_, LogEntry::Call(step, failed @ CallEnding::Failed(_))))
+                        if *ending == CallEnding::ClosureFailed && step.task == call.task =>
+                    {
+                        failed
+                    }
+                    _ => ending,
+                };
                 let first = self.commit_failures.entry(label);
-                first.or_insert_with(|| Some(lines::describe_failure(ending)));
+                first.or_insert_with(|| Some(lines::describe_failure(cause)));
             }
             _ => {}
         }
