@@ -20,9 +20,11 @@ use crate::plant;
 use crate::task::{Dropped, sleep};
 use crate::txn::lock::verdict::TxnOutcome;
 
-/// The time limit of the first attempt to settle. Each further attempt has twice as long. Without
-/// it, one lost request would use up a limit of the length of `requests.timeout`.
+/// The time limit of the first attempt to settle. Without it, one lost request would use up a limit
+/// of the length of `requests.timeout`.
 const FIRST_ATTEMPT_MAX: Duration = Duration::from_secs(4);
+/// Each further attempt has twice as long, up to this limit.
+const ATTEMPT_MAX: Duration = Duration::from_secs(64);
 /// The backoff after an attempt has failed.
 const SETTLE_BACKOFF: Duration = Duration::from_millis(500);
 
@@ -87,7 +89,7 @@ async fn settle_until_deadline(
             }
             let why = Why::Backoff(BackoffKind::TikvRpc);
             sleep(call.io(), SETTLE_BACKOFF, why).await?;
-            attempt_max = attempt_max.saturating_mul(2);
+            attempt_max = ATTEMPT_MAX.min(attempt_max * 2);
         }
     };
     match (call.wait(Why::Response, attempts).await, last_error) {

@@ -27,8 +27,9 @@ impl TransactionClient {
     ///
     /// `limit` begins when the commit has become undetermined, which is usually at the call's
     /// timeout. So **a call can take as long as its timeout and `limit` together**. Choose a limit
-    /// that covers the election of a leader, such as 30 s. Options that limit retries do not apply
-    /// within it. A limit of zero turns the option off, which is the default.
+    /// that covers the election of a leader, such as 30 s. Below 10 s, there may be no time to send
+    /// a lost request again. Options that limit retries do not apply within the limit. A limit of
+    /// zero turns the option off, which is the default.
     ///
     /// A call runs again as it does after a conflict. So without a timeout, `transact` has no limit
     /// on its runs, even with [`with_retries(false)`](Self::with_retries).

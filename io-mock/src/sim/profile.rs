@@ -11,7 +11,7 @@ use crate::sim::config::SimConfig;
 use crate::sim::rng::{ALWAYS, Ppm, SimRng};
 
 /// The longest fault phase, unless a test sets another.
-const FAULT_DURATION: Duration = Duration::from_secs(20);
+pub(crate) const FAULT_DURATION: Duration = Duration::from_secs(20);
 
 /// The main faults of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,19 +53,13 @@ pub(crate) struct ApplicationPlan {
     pub(crate) aims: Vec<Aim>,
     /// The probability that a key of the application starts a region.
     pub(crate) split_probability: Ppm,
-    /// Whether a commit may stay stuck after the other faults have ended.
-    pub(crate) may_outlast_fault_phase: bool,
 }
 
 impl ApplicationPlan {
-    /// Draws the plan of a run whose faults end within the test's `limit`, and changes its `config`.
-    pub(crate) fn draw(config: &mut SimConfig, allowed: Faults, limit: Option<Duration>) -> Self {
+    /// Draws the plan of a run whose faults end within `duration`, and changes its `config`.
+    pub(crate) fn draw(config: &mut SimConfig, allowed: Faults, duration: Duration) -> Self {
         let rng = &mut SimRng::stream(config.seed, "profile");
-        let duration = limit.unwrap_or(FAULT_DURATION);
-        let mut plan = ApplicationPlan {
-            may_outlast_fault_phase: limit.is_none(),
-            ..ApplicationPlan::default()
-        };
+        let mut plan = ApplicationPlan::default();
         config.regions = 1;
         if allowed.contains(Fault::Split) {
             plan.split_probability = [0, ALWAYS / 3, ALWAYS, ALWAYS][rng.index(4)];
@@ -107,9 +101,6 @@ impl ApplicationPlan {
                 plan.aims.push(aim);
             }
         }
-        if rng.below(4) == 0 && allowed.contains(Fault::UndeterminedCommit) {
-            config.faults.set(Fault::UndeterminedCommit, often);
-        }
         plan
     }
 }
@@ -145,8 +136,7 @@ mod tests {
             for (seed, seconds) in (0..76).zip([0, 3, 20, 90].into_iter().cycle()) {
                 let duration = Duration::from_secs(seconds);
                 let mut config = SimConfig::of(seed, allowed);
-                let plan = ApplicationPlan::draw(&mut config, allowed, Some(duration));
-                assert!(!plan.may_outlast_fault_phase);
+                let plan = ApplicationPlan::draw(&mut config, allowed, duration);
                 let aimed = plan.aims.iter().map(|aim| aim.fault());
                 let split = (plan.split_probability > 0).then_some(Fault::Split);
                 for fault in config.faults.faults().iter().chain(aimed).chain(split) {

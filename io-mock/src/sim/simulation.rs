@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::fault_plan::list::Faults;
+use super::profile::FAULT_DURATION;
 use super::seeded_run::SeededRun;
 use crate::start_versions::{StartVersions, version_setters};
 
@@ -24,8 +25,7 @@ pub struct Simulation {
     pub(crate) name: String,
     pub(crate) runs: u64,
     pub(crate) faults: Faults,
-    /// `None` unless the test has set it.
-    pub(crate) fault_duration: Option<Duration>,
+    pub(crate) fault_duration: Duration,
     pub(crate) keyspaces: Vec<String>,
     pub(crate) versions: StartVersions,
 }
@@ -43,7 +43,7 @@ impl Simulation {
             name: name.to_owned(),
             runs: RUNS,
             faults: Faults::all(),
-            fault_duration: None,
+            fault_duration: FAULT_DURATION,
             keyspaces: Vec::new(),
             versions: StartVersions::default(),
         }
@@ -82,9 +82,7 @@ impl Simulation {
         self
     }
 
-    /// Sets the virtual time within which the faults end, at most 24 h. By default that is 20 s,
-    /// and only [`Fault::UndeterminedCommit`](crate::Fault::UndeterminedCommit) can last longer.
-    /// Once you set a duration, even 20 s, that fault ends within it too.
+    /// Sets the virtual time within which the faults end: 20 s by default, and at most 24 h.
     ///
     /// One pause or outage can last all of this time. Choose about twice the longest timeout or
     /// lease that is to expire.
@@ -95,7 +93,7 @@ impl Simulation {
     ///     .fault_duration(Duration::from_secs(120));
     /// ```
     pub fn fault_duration(mut self, duration: Duration) -> Self {
-        self.fault_duration = Some(duration.min(FAULT_DURATION_MAX));
+        self.fault_duration = duration.min(FAULT_DURATION_MAX);
         self
     }
 }
