@@ -60,6 +60,15 @@ fn prewrite_lock<'a>(cluster: &'a ClusterState, key: &[u8]) -> Option<&'a Lock> 
     }
 }
 
+/// The lock on a key, if this transaction has prewritten it with async commit.
+pub(crate) fn async_lock<'a>(
+    cluster: &'a ClusterState,
+    key: &[u8],
+    start_ts: u64,
+) -> Option<&'a Lock> {
+    prewrite_lock(cluster, key).filter(|it| it.start_ts == start_ts && it.async_commit)
+}
+
 /// The commit timestamp of the transaction of a lock; `None` if it is not committed.
 fn commit_ts(cluster: &ClusterState, lock: &Lock) -> Option<u64> {
     commit_ts_of(cluster, &lock.primary, lock.start_ts)
@@ -76,9 +85,7 @@ pub(crate) fn commit_ts_of(cluster: &ClusterState, primary: &[u8], start_ts: u64
         let (at, record) = records.find(|(_, record)| record.start_ts == start_ts)?;
         (record.kind != WriteKind::Rollback).then_some(at)
     };
-    let async_lock = |key: &[u8]| {
-        prewrite_lock(cluster, key).filter(|it| it.start_ts == start_ts && it.async_commit)
-    };
+    let async_lock = |key: &[u8]| async_lock(cluster, key, start_ts);
     committed(primary).or_else(|| {
         // With async commit, a transaction is committed once all of its keys are prewritten.
         let primary = async_lock(primary)?;

@@ -390,11 +390,7 @@ impl Sim {
             }
             None => !self.shared.lock().tso_ahead_of_clock(),
         };
-        let has_stuck_commit = || {
-            let state = self.shared.lock();
-            state.faults.stuck_commits.is_any_stuck(state.now)
-        };
-        while self.faults_active() || has_stuck_commit() || !is_repaired() {
+        while self.faults_active() || !is_repaired() {
             self.sleep(LOOK_AGAIN).await;
         }
     }

@@ -20,7 +20,7 @@ pub(super) fn hints(state: &SimState, is_from_application: bool) -> Vec<String> 
                 .as_ref()
                 .and_then(|log| skipped_time(state, log)),
         );
-        hints.extend(stuck_commit(state));
+        hints.extend(undetermined_commit(state));
     }
     hints
 }
@@ -60,11 +60,11 @@ fn skipped_time(state: &SimState, log: &CallLog) -> Option<String> {
     ))
 }
 
-fn stuck_commit(state: &SimState) -> Option<String> {
+fn undetermined_commit(state: &SimState) -> Option<String> {
     let mut events = state.fault_events.happened().iter();
     events.find(|(_, it)| it.fault == Fault::UndeterminedCommit)?;
-    let hint = "`Fault::UndeterminedCommit` gives a commit no result until its timeout or its \
-        retries end, which can take longer than the other faults. The application must handle \
-        `Undetermined`. If only the test assumes that no commit ends so, exclude that fault.";
+    let hint = "`Fault::UndeterminedCommit` ends a commit as `Undetermined`, as a long outage \
+        does. The application must handle that error. If only the test assumes that no commit \
+        ends so, exclude that fault.";
     Some(hint.to_owned())
 }

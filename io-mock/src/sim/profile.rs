@@ -101,6 +101,9 @@ impl ApplicationPlan {
                 plan.aims.push(aim);
             }
         }
+        if rng.below(4) == 0 && allowed.contains(Fault::UndeterminedCommit) {
+            config.faults.set(Fault::UndeterminedCommit, often);
+        }
         plan
     }
 }

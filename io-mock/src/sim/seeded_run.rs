@@ -203,9 +203,9 @@ impl SeededRun {
         self
     }
 
-    /// Draws faults for an application, which end within `fault_duration` if there is one, and logs
-    /// its calls. The allowed faults must be set before.
-    pub(crate) fn for_application(mut self, fault_duration: Option<Duration>) -> Self {
+    /// Draws faults for an application, which end within `fault_duration`, and logs its calls. The
+    /// allowed faults must be set before.
+    pub(crate) fn for_application(mut self, fault_duration: Duration) -> Self {
         let allowed = self.allowed.unwrap_or(Faults::none());
         self.plan = Some(ApplicationPlan::draw(
             &mut self.config,

@@ -18,11 +18,11 @@ use futures_util::future::LocalBoxFuture;
 use tikv_core::{KeyRange, Result};
 
 use self::progress::Progress;
-use self::stopped_runs::is_stopped_by_stuck_commit;
+use self::stopped_runs::is_stopped_by_undetermined_commit;
 use self::warnings::Observations;
 use crate::check::{CheckResult, Violation};
 use crate::sim::runtime::panics::{install_hook, quietly};
-use crate::sim::state::faults::state::StuckOutcome;
+use crate::sim::state::faults::state::CommitEffect;
 use crate::sim::{
     APPLICATION_FAILED, Failure, FailureKind, FaultEvent, RunLimits, SeededRun, Sim, Simulation,
     shrink_fault_events,
@@ -73,8 +73,8 @@ use crate::sim::{
 /// - A kind of call that commits, such as `transact`, has never succeeded.
 /// - A run has failed only because of [`Fault::UndeterminedCommit`](crate::Fault::UndeterminedCommit),
 ///   and would fail whether or not that commit was applied. The test then expects each call to
-///   succeed, or to end in time. To find that out, the seed runs up to three more times. A replay of
-///   the seed fails, and shows the report.
+///   succeed. To find that out, the seed runs up to three more times. A replay of the seed fails, and
+///   shows the report.
 /// - A [process](Sim::process) has used tokio tasks, which can't be paused.
 /// - A pessimistic transaction has read a key without a lock, and has overwritten a newer value.
 ///   Only you know whether that has lost an update.
@@ -262,7 +262,7 @@ impl Simulation {
         let run = |mode| self.run_once(seed, limits, mode, body);
         let fails_with = |outcome| run(RunMode::Forced(outcome)).is_err();
         match run(RunMode::Calls) {
-            Err(failure) if is_stopped_by_stuck_commit(&failure, fails_with) => {
+            Err(failure) if is_stopped_by_undetermined_commit(&failure, fails_with) => {
                 Ok(Observations::of_stopped(&failure))
             }
             ended => ended,
@@ -305,7 +305,7 @@ impl Simulation {
         let mut observed = Observations::default();
         let result = run.try_execute(|runner, sim| {
             sim.shared.lock().logs_notes = logs_notes;
-            sim.shared.lock().faults.stuck_commits.forced = forced;
+            sim.shared.lock().faults.forced_commit_effect = forced;
             sim.shared.lock().faults.full_recovery = Some(self.keyspaces.clone());
             if let Err(violation) = runner.run(body(sim.clone()))? {
                 return Ok(Err(violation));
@@ -364,8 +364,8 @@ enum RunMode {
     Calls,
     /// Its report also has the lines of [`Sim::log`], and a timeline in `page`.
     Notes { page: Option<File> },
-    /// All its stuck commits have this outcome.
-    Forced(StuckOutcome),
+    /// `Fault::UndeterminedCommit` has this effect on each commit that it hits.
+    Forced(CommitEffect),
 }
 
 /// Runs `act`, on a new thread if the caller is an async test, in which tokio can't block. Other
@@ -572,11 +572,11 @@ mod tests {
                 .await;
             Ok(())
         };
-        let stuck = with_only(Fault::UndeterminedCommit);
-        assert_eq!(warnings(stuck.clone(), body), "");
+        let with_fault = with_only(Fault::UndeterminedCommit);
+        assert_eq!(warnings(with_fault.clone(), body), "");
         for (test, advice) in [
             (with_only(Fault::Split), "Allow `Fault::UndeterminedCommit`"),
-            (stuck.fault_duration(Duration::from_secs(5)), "a timeout"),
+            (with_fault.fault_duration(Duration::ZERO), "more seeds"),
         ] {
             let warnings = warnings(test, body);
             assert!(warnings.contains(advice), "{warnings}");
@@ -599,7 +599,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_returns_the_error_of_a_stuck_commit_is_a_warning() {
+    fn a_run_that_returns_the_error_of_an_undetermined_commit_is_a_warning() {
         let warnings = warnings(with_only(Fault::UndeterminedCommit), async |sim| {
             let client = sim.client().await?;
             let puts = sim.race(8, async |n| client.put(n.to_string(), "v").await.map(drop));

@@ -2,18 +2,18 @@
 //! [`Fault::UndeterminedCommit`].
 //!
 //! Without a timeout, no other fault lasts long enough to make a commit fail. So the test of a
-//! correct program may expect every call to succeed, or to end in time. Such a test fails whether or
-//! not the commit was applied. A program that mishandles the error guesses the outcome, and fails
-//! only if that guess is wrong. Repeating the run with each outcome tells the two apart.
+//! correct program may expect every call to succeed. Such a test fails whether or not the commit was
+//! applied. A program that mishandles the error guesses the outcome, and fails only if that guess is
+//! wrong. Repeating the run with each outcome tells the two apart.
 
-use crate::sim::state::faults::state::StuckOutcome;
+use crate::sim::state::faults::state::CommitEffect;
 use crate::sim::{Failure, FailureKind, Fault};
 
-/// Whether a failure needs a stuck commit, but does not depend on its outcome. `fails_with` repeats
-/// the run with one outcome for all such commits.
-pub(super) fn is_stopped_by_stuck_commit(
+/// Whether a failure needs an undetermined commit, but does not depend on its outcome.
+/// `fails_with` repeats the run with one effect on all commits that the fault hits.
+pub(super) fn is_stopped_by_undetermined_commit(
     failure: &Failure,
-    fails_with: impl Fn(StuckOutcome) -> bool,
+    fails_with: impl Fn(CommitEffect) -> bool,
 ) -> bool {
     let mut events = failure.fault_events.iter();
     events.any(|(_, event)| event.fault == Fault::UndeterminedCommit)
@@ -27,15 +27,15 @@ fn may_be_expectation(kind: &FailureKind) -> bool {
     kind.is_from_application() || matches!(kind, FailureKind::Timeout | FailureKind::Deadlock)
 }
 
-fn needs_only_the_fault(fails_with: impl Fn(StuckOutcome) -> bool) -> bool {
-    fails_with(StuckOutcome::NotApplied)
-        && fails_with(StuckOutcome::Applied)
-        && !fails_with(StuckOutcome::NotStuck)
+fn needs_only_the_fault(fails_with: impl Fn(CommitEffect) -> bool) -> bool {
+    fails_with(CommitEffect::NotApplied)
+        && fails_with(CommitEffect::Applied)
+        && !fails_with(CommitEffect::Unaffected)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::StuckOutcome::{Applied, NotApplied, NotStuck};
+    use super::CommitEffect::{Applied, NotApplied, Unaffected};
     use super::*;
 
     #[test]
@@ -44,7 +44,7 @@ mod tests {
             ("expects success", &[Applied, NotApplied][..], true),
             ("retries blindly", &[Applied], false),
             ("assumes success", &[NotApplied], false),
-            ("has another bug", &[Applied, NotApplied, NotStuck], false),
+            ("has another bug", &[Applied, NotApplied, Unaffected], false),
         ] {
             let found = needs_only_the_fault(|outcome| failing.contains(&outcome));
             assert_eq!(found, expected, "{test}");

@@ -32,9 +32,7 @@ impl Observations {
         let process = state.processes.with_tokio_tasks().next();
         Observations {
             has_commit: log.is_some_and(|log| log.has_commit()),
-            // A program that drops its slow commits never gets that error.
-            has_undetermined_commit: log.is_some_and(|log| log.has_undetermined_commit())
-                || state.faults.stuck_commits.has_dropped_call,
+            has_undetermined_commit: log.is_some_and(|log| log.has_undetermined_commit()),
             process_with_tasks: process.map(|(name, _)| example(name.to_owned())),
             commit_failures: failures.collect(),
             lost_update: state.possible_lost_update().map(example),
@@ -105,8 +103,8 @@ impl Observations {
             warnings.push(format!(
                 "{} of {runs} runs have failed only because a commit got no result, whether or not \
                  it was applied. They count as passed, but nothing after that failure is tested. \
-                 Handle `Undetermined`, as `with_auto_settle` does, and allow for a commit of 100 s. \
-                 `TIKV_SIM_SEED={seed}` shows the first: {failure}",
+                 Handle `Undetermined`, as `with_auto_settle` does. `TIKV_SIM_SEED={seed}` shows \
+                 the first: {failure}",
                 self.stopped_runs
             ));
         }
@@ -134,11 +132,9 @@ impl Observations {
 }
 
 fn advice_for_undetermined(test: &Simulation) -> &'static str {
-    if !test.faults.contains(Fault::UndeterminedCommit) {
-        "Allow `Fault::UndeterminedCommit`"
-    } else if test.fault_duration.is_some() {
-        "Give the client a timeout below `fault_duration`, remove that option, or run more seeds"
+    if test.faults.contains(Fault::UndeterminedCommit) {
+        "Commit while the faults last, or run more seeds"
     } else {
-        "Commit within 20 s after the faults start, or run more seeds"
+        "Allow `Fault::UndeterminedCommit`"
     }
 }

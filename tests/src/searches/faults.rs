@@ -99,7 +99,11 @@ const FAULTS: &[(Fault, &[Fault], CoveragePoint)] = &[
         &[],
         CoveragePoint::KeyspaceDisabled,
     ),
-    (Fault::UndeterminedCommit, &[], CoveragePoint::CommitStuck),
+    (
+        Fault::UndeterminedCommit,
+        &[],
+        CoveragePoint::CommitWithoutResult,
+    ),
 ];
 
 pub(super) fn every_fault_alone_is_survived_and_covered() {

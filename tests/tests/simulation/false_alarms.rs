@@ -1,8 +1,10 @@
 //! `simulate` passes correct programs, or its report says why it may be wrong.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
 
-use tikv::{KeyRange, Result, TransactionClient};
+use tikv::{Error, KeyRange, Result, Transaction, TransactionClient, TransactionOptions};
 use tikv_mock::{Fault, Faults, Sim, Simulation};
 use tikv_tests::searches::calm::SECOND;
 
@@ -69,22 +71,47 @@ fn a_feed_has_no_change_of_a_competing_transaction() {
     });
 }
 
-fn with_stuck_commits() -> Simulation {
+fn with_undetermined_commits() -> Simulation {
     let faults = Faults::none().with(Fault::UndeterminedCommit);
     Simulation::new("false_alarms").runs(8).faults(faults)
 }
 
 #[test]
-fn a_test_that_expects_commits_to_succeed_in_time_survives_one_that_outlasts_the_retries() {
-    for limit in [SECOND * 60, SECOND * 600] {
-        with_stuck_commits().run(async |sim| {
+fn a_test_that_expects_commits_to_succeed_survives_an_undetermined_one() {
+    with_undetermined_commits().run(async |sim| {
+        let client = sim.client().await?;
+        let puts = sim.race(4, async |key| client.put(key.to_string(), "v").await);
+        assert!(puts.await.iter().all(Result::is_ok));
+        Ok(())
+    });
+}
+
+#[test]
+fn an_undetermined_commit_gives_no_other_error_and_keeps_no_retry_waiting() {
+    for async_commit in [false, true] {
+        let errors = AtomicU32::new(0);
+        with_undetermined_commits().runs(20).run(async |sim| {
             let client = sim.client().await?;
-            let puts = sim.race(4, async |key| client.put(key.to_string(), "v").await);
-            let results = tokio::time::timeout(limit, puts).await.expect("in time");
-            sim.stop_faults().await;
-            assert!(results.iter().all(Result::is_ok));
+            sim.cluster().split("b");
+            sim.cluster().split("c");
+            let options = TransactionOptions::optimistic().async_commit(async_commit);
+            let write = async |txn: Transaction| {
+                for key in ["a", "b", "c"] {
+                    txn.put(key, "v").await?;
+                }
+                Ok::<_, Error>(())
+            };
+            sim.start_faults();
+            let began = sim.now();
+            while let Err(error) = client.transact_with(options.clone(), write).await {
+                // An assertion here would fail with both outcomes, which is only a warning.
+                let is_expected = error.is_undetermined() && sim.now().since(began) < SECOND * 30;
+                errors.fetch_add(if is_expected { 1 } else { 1000 }, Relaxed);
+            }
             Ok(())
         });
+        let errors = errors.into_inner();
+        assert!((1..1000).contains(&errors), "{errors}");
     }
 }
 
@@ -103,7 +130,7 @@ fn a_program_that_guesses_the_outcome_of_such_a_commit_fails() {
             }
             Ok(())
         };
-        let test = AssertUnwindSafe(|| with_stuck_commits().run(body));
+        let test = AssertUnwindSafe(|| with_undetermined_commits().run(body));
         let report: Box<String> = catch_unwind(test).unwrap_err().downcast().unwrap();
         assert!(report.contains("wrong after"), "{report}");
     }

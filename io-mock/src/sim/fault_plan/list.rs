@@ -200,12 +200,10 @@ faults! {
     /// The keyspace of the clients is disabled for up to 2 minutes. It needs
     /// [`Sim::allow_disabled_keyspace`](crate::sim::Sim::allow_disabled_keyspace).
     KeyspaceDisabled = "keyspace disabled",
-    /// All requests of one commit get an error that does not show whether they were applied, until
-    /// its call gives up with `Undetermined`. No other call gets that error.
+    /// A commit ends as `Undetermined`, also if its call has no timeout. It may have been applied.
     ///
-    /// In `simulate`, this can outlast the other faults by up to 100 s, unless the test has set
-    /// [`fault_duration`](crate::Simulation::fault_duration). So it also reaches clients without a
-    /// timeout.
+    /// Its last request gets the error of a leader that has stepped down, and the retry gets that
+    /// of a flashback, which ends the client's retries. No other call gets these errors.
     UndeterminedCommit = "undetermined commit",
 }
 

@@ -25,7 +25,6 @@ impl SimState {
         let seed = self.config.seed;
         self.aims = Aims::new(seed, self.config.faults.faults(), &plan.aims);
         self.key_splits = KeySplits::new(seed, plan.split_probability);
-        self.faults.stuck_commits.may_outlast_fault_phase = plan.may_outlast_fault_phase;
         self.call_log = Some(CallLog::default());
     }
 
@@ -124,12 +123,6 @@ impl SimState {
             return;
         };
         let has_failed = ending.is_failure();
-        let stuck_commits = &mut self.faults.stuck_commits;
-        if let Some(start_ts) = log.start_ts_of_commit(call)
-            && stuck_commits.release(start_ts)
-        {
-            stuck_commits.has_dropped_call |= ending == CallEnding::Dropped;
-        }
         let confirmed = log
             .written_key(call)
             .filter(|_| ending == CallEnding::Succeeded);

@@ -56,7 +56,7 @@ use crate::sim::state::clients::Clients;
 use crate::sim::state::event_queue::EventQueue;
 use crate::sim::state::faults::effect::FaultEffect;
 use crate::sim::state::faults::state::FaultState;
-use crate::sim::state::faults::stuck_commits::StuckResponse;
+use crate::sim::state::faults::undetermined_commits::InjectedError;
 use crate::sim::state::key_splits::KeySplits;
 use crate::sim::state::processes::Processes;
 use crate::sim::state::service_times::ServiceTimes;
@@ -496,7 +496,7 @@ impl SimState {
             }
             Event::Fault(fault) => self.inject(fault),
             Event::FaultEffect(change) => self.apply_effect(change),
-            Event::EndFaults => self.end_fault_phase(),
+            Event::EndFaults => self.stop_faults(),
         }
         self.deliver_lock_results();
         true
@@ -548,8 +548,8 @@ impl SimState {
             self.recorder.served(self.now, client, node, asked, &result);
             return ServeResult::Reply(result);
         }
-        let stuck = self.stuck_response(client, asked.command);
-        if let Some(StuckResponse::Refusal(response)) = stuck {
+        let injected = self.error_for_commit(client, asked);
+        if let Some(InjectedError::Refusal(response)) = injected {
             let result = Ok(response);
             self.recorder.served(self.now, client, node, asked, &result);
             return ServeResult::Reply(result);
@@ -601,8 +601,8 @@ impl SimState {
             );
         }
         let result = match answer {
-            Ok(CommandReply::Ready(response)) => match stuck {
-                Some(StuckResponse::Replacement(error)) => Ok(error),
+            Ok(CommandReply::Ready(response)) => match injected {
+                Some(InjectedError::Replacement(error)) => Ok(error),
                 _ => Ok(response),
             },
             Ok(CommandReply::Waiting(ticket)) => {

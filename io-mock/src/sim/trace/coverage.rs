@@ -238,7 +238,7 @@ coverage! {
     /// A change feed ended instead of splitting a region.
     FeedSplitRefused = "a feed refused to split a region", rare;
     /// The requests of a commit got no result.
-    CommitStuck = "a commit got no result", rare;
+    CommitWithoutResult = "a commit got no result", rare;
 }
 
 impl fmt::Display for CoveragePoint {

@@ -10,7 +10,7 @@
 //! | [`region`] | splits, merges, leader changes, also at the very request that is served |
 //! | [`replica`] | leaders without a majority or in transfer, lagging peers, learners, witnesses |
 //! | [`leader_step_down`] | leaders that step down in the middle of a request |
-//! | [`stuck_commits`] | commits that get no result until their calls give up |
+//! | [`undetermined_commits`] | commits that get no result |
 //! | [`pd`] | PD's leader, members, timestamps, and what PD knows |
 //! | [`pd_start`] | members of PD that accept requests before they have started |
 //! | [`etcd`] | brief failures of PD's storage |
@@ -40,7 +40,7 @@ mod scheduler;
 mod sickness;
 pub(crate) mod state;
 mod store;
-pub(crate) mod stuck_commits;
 mod timestamps;
 mod topology;
+pub(crate) mod undetermined_commits;
 pub(crate) mod upgrade;

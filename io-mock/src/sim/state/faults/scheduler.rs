@@ -32,12 +32,6 @@ impl SimState {
 
     /// Ends all faults and repairs what they have done.
     pub(crate) fn stop_faults(&mut self) {
-        self.faults.stuck_commits.release_all();
-        self.end_fault_phase();
-    }
-
-    /// As [`stop_faults`](Self::stop_faults), but commits that are stuck may stay so.
-    pub(crate) fn end_fault_phase(&mut self) {
         if matches!(self.phase, Phase::Recovery(_)) {
             return;
         }

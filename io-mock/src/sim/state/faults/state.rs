@@ -57,7 +57,10 @@ pub(crate) struct FaultState {
     pub(crate) keyspace_to_disable: Option<u32>,
     /// When its state has last changed.
     pub(crate) keyspace_changed: Option<Instant>,
-    pub(crate) stuck_commits: StuckCommits,
+    /// The start timestamps of the commits that get no result, with the step that is refused.
+    pub(crate) refused_steps: BTreeSet<(u64, DecidingStep)>,
+    /// Replaces the effect that the seed draws for each of those commits.
+    pub(crate) forced_commit_effect: Option<CommitEffect>,
     /// The regions that have acknowledged a write before applying it.
     pub(crate) regions_applying_late: BTreeSet<RegionId>,
     pub(crate) competing_txns: Vec<CompetingTxn>,
@@ -83,55 +86,19 @@ pub(crate) struct AimedPartition {
     pub(crate) ends_at_failure: bool,
 }
 
-/// The commits whose requests get no result.
-#[derive(Default)]
-pub(crate) struct StuckCommits {
-    by_start_ts: BTreeMap<u64, StuckCommit>,
-    /// Whether a commit may stay stuck after the fault phase.
-    pub(crate) may_outlast_fault_phase: bool,
-    /// Replaces the outcome that the seed draws for each of them.
-    pub(crate) forced: Option<StuckOutcome>,
-    /// Whether the application has dropped the call of one of them, as at a timeout of its own.
-    pub(crate) has_dropped_call: bool,
+/// The requests that decide whether a transaction is committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum DecidingStep {
+    Prewrite,
+    CommitOfPrimary,
 }
 
-/// The effect of the fault on a commit that it hits.
+/// The effect of [`UndeterminedCommit`](crate::Fault::UndeterminedCommit) on a commit that it hits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StuckOutcome {
+pub(crate) enum CommitEffect {
     Applied,
     NotApplied,
-    NotStuck,
-}
-
-#[derive(Clone, Copy)]
-pub(crate) struct StuckCommit {
-    /// Whether its requests are executed.
-    pub(crate) is_applied: bool,
-    pub(crate) until: Instant,
-}
-
-impl StuckCommits {
-    pub(crate) fn insert(&mut self, start_ts: u64, commit: StuckCommit) {
-        self.by_start_ts.insert(start_ts, commit);
-    }
-
-    pub(crate) fn get(&self, start_ts: u64, now: Instant) -> Option<StuckCommit> {
-        let commit = self.by_start_ts.get(&start_ts)?;
-        (now < commit.until).then_some(*commit)
-    }
-
-    pub(crate) fn is_any_stuck(&self, now: Instant) -> bool {
-        self.by_start_ts.values().any(|commit| now < commit.until)
-    }
-
-    /// Ends the fault of a commit whose call has ended. Returns whether it was stuck.
-    pub(crate) fn release(&mut self, start_ts: u64) -> bool {
-        self.by_start_ts.remove(&start_ts).is_some()
-    }
-
-    pub(crate) fn release_all(&mut self) {
-        self.by_start_ts.clear();
-    }
+    Unaffected,
 }
 
 /// The requests that a server does not serve. A request that hangs does not reach the check of

@@ -1,30 +1,25 @@
-//! [`Fault::UndeterminedCommit`]: each request of one commit gets `StaleCommand`, as from a leader
-//! that has stepped down during the write.
+//! [`Fault::UndeterminedCommit`]: the request that decides a commit gets `StaleCommand`, as from a
+//! leader that has stepped down during the write. Its retries get `FlashbackInProgress`, which a
+//! client does not retry.
 //!
-//! A call without a timeout retries for up to 80 s. An outage of that length would also fail all
-//! other calls, and with them the tests of correct programs. So only the commit is affected, and
-//! only until its call ends.
+//! An outage has the same effect on a call without a timeout, but only after 80 s. That would also
+//! fail other calls and the time limits of tests, and with them the tests of correct programs.
 
-use std::time::Duration;
-
-use tikv_core::driver::Instant;
 use tikv_core::wire::{Command, Response};
-use tikv_proto::kvrpcpb::CommitRole;
+use tikv_proto::kvrpcpb::{CommitRole, PrewriteRequest};
 
-use super::state::{StuckCommit, StuckOutcome};
+use super::state::{CommitEffect, DecidingStep};
 use crate::by_key;
-use crate::cluster::region::errors::stale_command;
+use crate::cluster::region::errors::{flashback_in_progress, stale_command};
 use crate::request;
 use crate::sim::client_id::ClientId;
 use crate::sim::fault_plan::list::Fault;
 use crate::sim::state::SimState;
 use crate::sim::trace::coverage::CoveragePoint;
+use crate::sim::trace::describe::RequestRef;
 
-/// Longer than the backoff budget of a commit.
-const STUCK_DURATION_MAX: Duration = Duration::from_secs(100);
-
-/// The error for a request of a stuck commit.
-pub(crate) enum StuckResponse {
+/// The error for a request of a commit that is to end as undetermined.
+pub(crate) enum InjectedError {
     /// The request is not executed.
     Refusal(Response),
     /// The request is executed, and this replaces its response.
@@ -32,80 +27,74 @@ pub(crate) enum StuckResponse {
 }
 
 impl SimState {
-    /// The error for a request if its commit is stuck, or gets stuck now.
-    pub(crate) fn stuck_response(
+    /// The error for a request if the fault has hit its commit, or hits it now.
+    pub(crate) fn error_for_commit(
         &mut self,
         client: ClientId,
-        command: &Command,
-    ) -> Option<StuckResponse> {
-        let start_ts = match command {
-            Command::Prewrite(request) => request.start_version,
-            Command::Commit(request) => request.start_version,
-            Command::TxnHeartBeat(request) => request.start_version,
-            _ => return None,
-        };
-        let commit = match self.faults.stuck_commits.get(start_ts, self.now) {
-            Some(commit) => commit,
-            None => self.draw_stuck_commit(client, start_ts, command)?,
-        };
-        let error = request::region_error_reply(command, stale_command())?;
-        // Without heartbeats its locks expire, so other transactions wait no longer than in an
-        // outage.
-        if commit.is_applied && !matches!(command, Command::TxnHeartBeat(_)) {
-            Some(StuckResponse::Replacement(error))
-        } else {
-            Some(StuckResponse::Refusal(error))
-        }
-    }
-
-    /// Draws whether a commit gets stuck, if this request may decide it.
-    fn draw_stuck_commit(
-        &mut self,
-        client: ClientId,
-        start_ts: u64,
-        command: &Command,
-    ) -> Option<StuckCommit> {
-        let primary = match command {
-            Command::Prewrite(it) if it.use_async_commit || it.try_one_pc => &it.primary_lock,
-            Command::Commit(it) if it.commit_role() == CommitRole::Primary => &it.primary_key,
-            _ => return None,
-        };
+        asked: RequestRef<'_>,
+    ) -> Option<InjectedError> {
         let fault = Fault::UndeterminedCommit;
-        if self.config.faults.intensity(fault).is_none()
-            || by_key::commit_ts_of(&self.cluster, primary, start_ts).is_some()
-        {
+        self.config.faults.intensity(fault)?;
+        let (step, primary) = match asked.command {
+            Command::Prewrite(it) => (DecidingStep::Prewrite, &it.primary_lock),
+            Command::Commit(it) if it.commit_role() == CommitRole::Primary => {
+                (DecidingStep::CommitOfPrimary, &it.primary_key)
+            }
+            _ => return None,
+        };
+        let start_ts = asked.transaction()?;
+        let reply = |error| request::region_error_reply(asked.command, error);
+        if self.faults.refused_steps.contains(&(start_ts, step)) {
+            let error = flashback_in_progress(asked.context?.region_id, start_ts);
+            return reply(error).map(InjectedError::Refusal);
+        }
+
+        // If another request is still needed, the client knows that nothing is committed, and
+        // would return the error of the flashback.
+        let is_last = match asked.command {
+            Command::Prewrite(prewrite) => self.would_commit(prewrite),
+            _ => true,
+        };
+        if !is_last || by_key::commit_ts_of(&self.cluster, primary, start_ts).is_some() {
             return None;
         }
         let drawn = self.fault_events.draw(self.now, fault, |rng| rng.bool())?;
-        let is_applied = match self.faults.stuck_commits.forced {
+        let is_applied = match self.faults.forced_commit_effect {
             None => drawn,
-            Some(StuckOutcome::Applied) => true,
-            Some(StuckOutcome::NotApplied) => false,
-            Some(StuckOutcome::NotStuck) => return None,
+            Some(CommitEffect::Applied) => true,
+            Some(CommitEffect::NotApplied) => false,
+            Some(CommitEffect::Unaffected) => return None,
         };
 
-        let commit = StuckCommit {
-            is_applied,
-            until: self.end_of_stuck_commit(start_ts),
-        };
-        self.faults.stuck_commits.insert(start_ts, commit);
-        self.recorder.hit(CoveragePoint::CommitStuck);
+        self.faults.refused_steps.insert((start_ts, step));
+        self.recorder.hit(CoveragePoint::CommitWithoutResult);
         let name = self.processes.name_of(client);
         let key = self.key_format().show(primary);
         let effect = if is_applied { "applied" } else { "not applied" };
         self.describing_fault("", |state| {
             state.log(|| format!("the commit of {key} by {name} is {effect}, and gets no result"));
         });
-        Some(commit)
+        let error = reply(stale_command())?;
+        Some(if is_applied {
+            InjectedError::Replacement(error)
+        } else {
+            InjectedError::Refusal(error)
+        })
     }
 
-    /// The latest end of the fault. It outlasts the others only for a call whose end releases it.
-    fn end_of_stuck_commit(&self, start_ts: u64) -> Instant {
-        let log = self.call_log.as_ref();
-        let is_awaited = log.is_some_and(|log| log.is_committing(start_ts));
-        if self.faults.stuck_commits.may_outlast_fault_phase && is_awaited {
-            return self.faults.phase_end.max(self.now + STUCK_DURATION_MAX);
+    /// Whether a transaction is committed if this prewrite succeeds.
+    fn would_commit(&self, prewrite: &PrewriteRequest) -> bool {
+        if prewrite.try_one_pc || !prewrite.use_async_commit {
+            return prewrite.try_one_pc;
         }
-        self.faults.phase_end
+        let lock_of = |key: &[u8]| by_key::async_lock(&self.cluster, key, prewrite.start_version);
+        let writes = |key: &[u8]| prewrite.mutations.iter().any(|it| it.key == key);
+        let secondaries = match lock_of(&prewrite.primary_lock) {
+            Some(primary) => &primary.secondaries,
+            None if writes(&prewrite.primary_lock) => &prewrite.secondaries,
+            None => return false,
+        };
+        let mut keys = secondaries.iter();
+        keys.all(|key| writes(key) || lock_of(key).is_some())
     }
 }

@@ -289,18 +289,6 @@ impl CallLog {
         self.end(now, attempt, ending, timeline);
     }
 
-    /// The start timestamp of the transaction, if a running call is a commit that has sent a write.
-    pub(crate) fn start_ts_of_commit(&self, call: CallNumber) -> Option<u64> {
-        let commit = self.running.get(&call).filter(|it| it.label == "commit")?;
-        commit.start_ts
-    }
-
-    /// Whether a call waits for the commit of this transaction.
-    pub(crate) fn is_committing(&self, start_ts: u64) -> bool {
-        let mut calls = self.running.keys();
-        calls.any(|call| self.start_ts_of_commit(*call) == Some(start_ts))
-    }
-
     /// Whether the application has sent a write of any transaction.
     pub(crate) fn has_commit(&self) -> bool {
         self.transactions.values().any(|txn| txn.primary.is_some())
