@@ -18,6 +18,10 @@ const LOCK_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Limits the resolution of locks in a cluster that the test itself has broken.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// A late lock request that waits in TiKV gets its lock once the previous one is resolved. So each
+/// such request needs a further round.
+const RESOLVE_ROUNDS_MAX: u32 = 8;
+
 impl Sim {
     /// Waits until no lost or late message and no abandoned lock delays a new call.
     pub(super) async fn wait_for_recovery(&self, keyspaces: &[String]) {
@@ -33,13 +37,16 @@ impl Sim {
 
         let before_ms = self.shared.lock().now_ms();
         let limit = self.now() + LOCK_WAIT_MAX;
-        while self.now() < limit && self.shared.lock().has_live_lock(before_ms) {
-            self.sleep(CHECK_INTERVAL).await;
-        }
-        // TiKV makes a lock request wait a second for each lock, also for one that has expired.
-        if self.shared.lock().has_expired_lock() {
+        for _ in 0..RESOLVE_ROUNDS_MAX {
+            while self.now() < limit && self.shared.lock().has_live_lock(before_ms) {
+                self.sleep(CHECK_INTERVAL).await;
+            }
+            // TiKV makes a lock request wait a second for each lock, also for one that has expired.
             // The final checks report a lock that can't be resolved.
-            let _ = self.resolve_locks(keyspaces).await;
+            let has_expired_lock = self.shared.lock().has_expired_lock();
+            if !has_expired_lock || self.resolve_locks(keyspaces).await.is_err() {
+                return;
+            }
         }
     }
 
