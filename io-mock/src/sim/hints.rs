@@ -64,7 +64,8 @@ fn undetermined_commit(state: &SimState) -> Option<String> {
     let mut events = state.fault_events.happened().iter();
     events.find(|(_, it)| it.fault == Fault::UndeterminedCommit)?;
     let hint = "`Fault::UndeterminedCommit` ends a commit as `Undetermined`, as a long outage \
-        does. The application must handle that error. If only the test assumes that no commit \
+        does. The flashback that the error names is part of that fault, and does not make a retry \
+        safe. The application must handle that error. If only the test assumes that no commit \
         ends so, exclude that fault.";
     Some(hint.to_owned())
 }

@@ -117,7 +117,9 @@ fn profile_of(seed: u64, allowed: Faults) -> Profile {
 }
 
 fn draw_sparse(allowed: Faults, rng: &mut SimRng) -> EnabledFaults {
-    let allowed: Vec<Fault> = allowed.iter().collect();
+    // That fault has its own share of the runs. As a candidate here, it would change the other
+    // faults of the seeds that tests have passed with.
+    let allowed = Vec::from_iter(allowed.without(Fault::UndeterminedCommit).iter());
     let mut enabled = EnabledFaults::default();
     for _ in 0..rng.range(2..=8) {
         if let Some(&fault) = rng.choose(&allowed) {

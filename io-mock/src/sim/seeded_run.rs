@@ -79,8 +79,11 @@ impl SeededRun {
     }
 
     /// Sets the allowed faults. Faults that an earlier call has excluded stay excluded.
+    ///
+    /// [`Fault::UndeterminedCommit`] is always excluded. A single run can't tell a program that
+    /// mishandles that error from a test that expects success, as [`simulate`](crate::simulate) does.
     pub fn faults(self, faults: Faults) -> Self {
-        self.allow(faults)
+        self.allow(faults.without(Fault::UndeterminedCommit))
     }
 
     fn allow(mut self, faults: Faults) -> Self {

@@ -92,8 +92,8 @@ fn an_undetermined_commit_gives_no_other_error_and_keeps_no_retry_waiting() {
         let errors = AtomicU32::new(0);
         with_undetermined_commits().runs(20).run(async |sim| {
             let client = sim.client().await?;
-            sim.cluster().split("b");
-            sim.cluster().split("c");
+            sim.cluster().split_at("b");
+            sim.cluster().split_at("c");
             let options = TransactionOptions::optimistic().async_commit(async_commit);
             let write = async |txn: Transaction| {
                 for key in ["a", "b", "c"] {
@@ -191,6 +191,37 @@ fn the_cluster_shows_a_write_that_was_acknowledged_before_it_was_applied() {
             assert_eq!(sim.cluster().get("b"), Some(value.into()));
             sim.cluster().assert_no_locks();
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_single_run_has_no_undetermined_commit_without_a_timeout() {
+    let faults = Faults::none().with(Fault::UndeterminedCommit);
+    for seed in 0..20 {
+        Simulation::seed(seed).faults(faults).run(async |sim| {
+            let client = sim.client().await?;
+            let puts = sim.race(8, async |key| client.put(key.to_string(), "v").await);
+            assert!(puts.await.iter().all(Result::is_ok));
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn no_lock_of_a_late_duplicate_is_left_after_the_faults() {
+    let faults = Faults::none().with(Fault::Duplicate);
+    let simulation = Simulation::new("false_alarms").faults(faults);
+    simulation.runs(20).run(async |sim| {
+        let client = sim.client().await?;
+        sim.start_faults();
+        for _ in 0..20 {
+            let txn = client.begin_pessimistic().await?;
+            txn.lock_keys(["k"]).await?;
+            txn.rollback().await?;
+        }
+        sim.stop_faults().await;
+        sim.cluster().assert_no_locks();
         Ok(())
     });
 }
