@@ -73,14 +73,14 @@ fn a_feed_has_no_change_of_a_competing_transaction() {
 
 fn with_undetermined_commits() -> Simulation {
     let faults = Faults::none().with(Fault::UndeterminedCommit);
-    Simulation::new("false_alarms").runs(8).faults(faults)
+    Simulation::new("false_alarms").runs(24).faults(faults)
 }
 
 #[test]
 fn a_test_that_expects_commits_to_succeed_survives_an_undetermined_one() {
     with_undetermined_commits().run(async |sim| {
         let client = sim.client().await?;
-        let puts = sim.race(4, async |key| client.put(key.to_string(), "v").await);
+        let puts = sim.race(8, async |key| client.put(key.to_string(), "v").await);
         assert!(puts.await.iter().all(Result::is_ok));
         Ok(())
     });
@@ -90,7 +90,7 @@ fn a_test_that_expects_commits_to_succeed_survives_an_undetermined_one() {
 fn an_undetermined_commit_gives_no_other_error_and_keeps_no_retry_waiting() {
     for async_commit in [false, true] {
         let errors = AtomicU32::new(0);
-        with_undetermined_commits().runs(20).run(async |sim| {
+        with_undetermined_commits().run(async |sim| {
             let client = sim.client().await?;
             sim.cluster().split_at("b");
             sim.cluster().split_at("c");
@@ -102,11 +102,14 @@ fn an_undetermined_commit_gives_no_other_error_and_keeps_no_retry_waiting() {
                 Ok::<_, Error>(())
             };
             sim.start_faults();
-            let began = sim.now();
-            while let Err(error) = client.transact_with(options.clone(), write).await {
-                // An assertion here would fail with both outcomes, which is only a warning.
-                let is_expected = error.is_undetermined() && sim.now().since(began) < SECOND * 30;
-                errors.fetch_add(if is_expected { 1 } else { 1000 }, Relaxed);
+            for _ in 0..8 {
+                let began = sim.now();
+                while let Err(error) = client.transact_with(options.clone(), write).await {
+                    // An assertion here would fail with both outcomes, which is only a warning.
+                    let is_expected =
+                        error.is_undetermined() && sim.now().since(began) < SECOND * 30;
+                    errors.fetch_add(if is_expected { 1 } else { 1000 }, Relaxed);
+                }
             }
             Ok(())
         });
@@ -120,7 +123,7 @@ fn a_program_that_guesses_the_outcome_of_such_a_commit_fails() {
     for guess in [false, true] {
         let body = async |sim: Sim| {
             let client = sim.client().await?;
-            let puts = sim.race(4, async |key| client.put(key.to_string(), "v").await);
+            let puts = sim.race(8, async |key| client.put(key.to_string(), "v").await);
             for (key, result) in puts.await.into_iter().enumerate() {
                 let is_stored = sim.cluster().get(key.to_string()).is_some();
                 assert!(
