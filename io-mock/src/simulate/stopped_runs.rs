@@ -4,7 +4,7 @@
 //! Without a timeout, no other fault lasts long enough to make a commit fail. So the test of a
 //! correct program may expect every call to succeed. Such a test fails whether or not the commit was
 //! applied. A program that mishandles the error guesses the outcome, and fails only if that guess is
-//! wrong. Repeating the run with each outcome tells the two apart.
+//! wrong. Repeating the run with each outcome distinguishes the two cases.
 
 use crate::sim::state::faults::state::CommitEffect;
 use crate::sim::{Failure, FailureKind, Fault};
