@@ -20,7 +20,7 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A late lock request that waits in TiKV gets its lock once the previous one is resolved. So each
 /// such request needs a further round.
-const RESOLVE_ROUNDS_MAX: u32 = 8;
+const RESOLVE_ROUNDS_MAX: u32 = 64;
 
 impl Sim {
     /// Waits until no lost or late message and no abandoned lock delays a new call.

@@ -211,14 +211,15 @@ fn a_single_run_has_no_undetermined_commit_without_a_timeout() {
     }
 }
 
-#[test]
-fn no_lock_of_a_late_duplicate_is_left_after_the_faults() {
+/// Locks and releases one key `count` times in each run, and expects no lock once the faults have
+/// stopped.
+fn leaves_no_lock(runs: u64, count: u32) {
     let faults = Faults::none().with(Fault::Duplicate);
     let simulation = Simulation::new("false_alarms").faults(faults);
-    simulation.runs(20).run(async |sim| {
+    simulation.runs(runs).run(async |sim| {
         let client = sim.client().await?;
         sim.start_faults();
-        for _ in 0..20 {
+        for _ in 0..count {
             let txn = client.begin_pessimistic().await?;
             txn.lock_keys(["k"]).await?;
             txn.rollback().await?;
@@ -227,4 +228,19 @@ fn no_lock_of_a_late_duplicate_is_left_after_the_faults() {
         sim.cluster().assert_no_locks();
         Ok(())
     });
+}
+
+#[test]
+fn no_lock_of_a_late_duplicate_is_left_after_the_faults() {
+    leaves_no_lock(20, 20);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow: `just slow` runs it"]
+    fn no_lock_is_left_when_many_late_duplicates_wait_for_one_key() {
+        leaves_no_lock(200, 400);
+    }
 }

@@ -204,6 +204,9 @@ faults! {
     ///
     /// Its last request gets the error of a leader that has stepped down, and the retry gets that
     /// of a flashback, which ends the client's retries. No other call gets these errors.
+    ///
+    /// A single run of [`Simulation::seed`](crate::Simulation::seed) never has this fault, even if
+    /// it is allowed. Use [`Simulation::new`](crate::Simulation::new).
     UndeterminedCommit = "undetermined commit",
 }
 
