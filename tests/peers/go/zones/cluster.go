@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"os/exec"
@@ -30,11 +31,15 @@ type zones struct {
 	raw          *rawkv.Client
 	old          uint64
 	server       *exec.Cmd
+	input        io.Closer
 	adminAddress string
 }
 
 func start(program string) *zones {
-	z := &zones{server: exec.Command(program, "--resolved-ts-interval-ms", "1000", "--admin-addr")}
+	// A panic skips the deferred calls of other goroutines, but it closes the shell's input.
+	const untilInputEnds = `"$0" "$@" & exec >&-; read -r _; kill $!; wait`
+	z := &zones{server: exec.Command("sh", "-c", untilInputEnds, program, "--resolved-ts-interval-ms", "1000", "--admin-addr")}
+	z.input = must(z.server.StdinPipe())
 	output := must(z.server.StdoutPipe())
 	check(z.server.Start())
 	endpoints := make([]string, 1)
@@ -52,9 +57,8 @@ func start(program string) *zones {
 }
 
 func (z *zones) stop() {
-	check(z.server.Process.Kill())
-	// It reports the signal.
-	_ = z.server.Wait()
+	check(z.input.Close())
+	check(z.server.Wait())
 }
 
 func (z *zones) admin(command, arguments string) {
