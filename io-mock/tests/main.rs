@@ -4,6 +4,9 @@
 mod admin;
 mod change_data;
 #[cfg(unix)]
+#[path = "../../tests/tests/process/guard.rs"]
+mod guard;
+#[cfg(unix)]
 mod released;
 mod served_lag;
 mod served_pd;

@@ -6,7 +6,7 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
@@ -16,15 +16,17 @@ use tikv_proto::pdpb::{GetRegionRequest, RequestHeader};
 use tikv_proto::tikvpb::tikv_client::TikvClient;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig};
 
+use crate::guard::ChildGuard;
+
 /// The running program.
 struct Mock {
-    child: Child,
+    child: ChildGuard,
     out: BufReader<ChildStdout>,
 }
 
 impl Mock {
     fn spawn(mut command: Command) -> Self {
-        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+        let mut child = ChildGuard::spawn(command.stdout(Stdio::piped())).unwrap();
         let out = BufReader::new(child.stdout.take().unwrap());
         Mock { child, out }
     }
@@ -44,13 +46,6 @@ impl Mock {
         let rest = line.strip_prefix(before);
         let address = rest.and_then(|rest| rest.strip_suffix(after));
         address.and_then(|it| it.parse().ok()).expect(&line)
-    }
-}
-
-impl Drop for Mock {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

@@ -1,7 +1,7 @@
 //! The program `tikv-mock`: what it prints, what its flags do, and how it ends.
 use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{ChildStdout, Command, Stdio};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -14,8 +14,10 @@ use tikv_proto::pdpb::{self, RequestHeader};
 use tikv_proto::tikvpb::tikv_client::TikvClient;
 use tonic::transport::Channel;
 
+use crate::guard::ChildGuard;
+
 struct Mock {
-    child: Child,
+    child: ChildGuard,
     out: BufReader<ChildStdout>,
     pd: String,
     first_line: String,
@@ -23,11 +25,8 @@ struct Mock {
 
 impl Mock {
     fn start(args: &[&str]) -> Self {
-        let mut child = Command::new(env!("CARGO_BIN_EXE_tikv-mock"))
-            .args(args)
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_tikv-mock"));
+        let mut child = ChildGuard::spawn(command.args(args).stdout(Stdio::piped())).unwrap();
         let mut out = BufReader::new(child.stdout.take().unwrap());
         let first_line = line(&mut out);
         let pd = first_line.split(' ').nth(1).unwrap();
@@ -50,14 +49,6 @@ impl Mock {
         let id = self.child.id().to_string();
         let sent = Command::new("kill").args(["-INT", &id]).status().unwrap();
         sent.success() && self.child.wait().unwrap().success()
-    }
-}
-
-impl Drop for Mock {
-    fn drop(&mut self) {
-        // It has ended by itself unless its test failed.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -211,12 +202,12 @@ async fn the_cluster_id_can_be_chosen() {
 /// Runs the program after a command of the shell, until it listens. Returns its standard error.
 fn started_after(prelude: &str, flags: &str) -> String {
     let script = format!("{prelude} && exec \"$0\" {flags}");
-    let mut child = Command::new("sh")
+    let mut shell = Command::new("sh");
+    shell
         .args(["-c", &script, env!("CARGO_BIN_EXE_tikv-mock")])
         .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
+        .stderr(Stdio::piped());
+    let mut child = ChildGuard::spawn(&mut shell).unwrap();
     let first = line(&mut BufReader::new(child.stdout.take().unwrap()));
     child.kill().unwrap();
     let error = String::from_utf8(child.wait_with_output().unwrap().stderr).unwrap();

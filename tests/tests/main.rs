@@ -23,6 +23,7 @@ mod ordinary_rust;
 mod own_rustls;
 mod patch;
 mod playground;
+mod process;
 mod released;
 mod runtimes;
 mod store_liveness_probe;

@@ -7,6 +7,8 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::process::ChildGuard;
+
 /// `curl` fails 200 times, as during a long download. `tiup` runs until the stores are up.
 const STAND_INS: &str = r#"
 tiup() {
@@ -37,14 +39,14 @@ fn run(script: &[&str], port: u16) -> Ended {
     fs::create_dir_all(&folder).unwrap();
     fs::write(folder.join("stand-ins"), STAND_INS).unwrap();
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("../.ci");
-    let output = Command::new(scripts.join(script[0]))
+    let mut command = Command::new(scripts.join(script[0]));
+    command
         .args(&script[1..])
         .env("BASH_ENV", folder.join("stand-ins"))
         .env("FOLDER", &folder)
         .env("PLAYGROUND_DIR", folder.join("state"))
-        .env("PLAYGROUND_PORT", port.to_string())
-        .output()
-        .unwrap();
+        .env("PLAYGROUND_PORT", port.to_string());
+    let output = ChildGuard::output(&mut command).unwrap();
     let has_started_tiup = folder.join("started").exists();
     fs::remove_dir_all(folder).unwrap();
     Ended {

@@ -7,6 +7,9 @@
 //! `tikv-bench/copy/`. The last two always use simulated clusters. Memory is measured only on
 //! Linux.
 
+#[path = "../../../tests/tests/process/guard.rs"]
+mod guard;
+
 use std::error::Error;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -14,6 +17,8 @@ use std::time::{Duration, Instant};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tikv::{KeyRange, TransactionClient, Value};
 use tikv_mock::server::GrpcCluster;
+
+use crate::guard::ChildGuard;
 
 const PREFIX: &str = "tikv-bench/copy/";
 const VALUE_BYTES: usize = 1000;
@@ -105,10 +110,7 @@ async fn distant_mirror(flag: Option<&str>) -> Result<(), Box<dyn Error>> {
     command
         .args(["mirror", "--pd", &pd, "--prefix", PREFIX, "--target", &to])
         .args(flag);
-    let mut mirror = command
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()?;
+    let mut mirror = ChildGuard::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()))?;
     let written = async {
         let mut ticks = tokio::time::interval(Duration::from_millis(10));
         for tick in 0..6000 {
@@ -205,11 +207,8 @@ async fn scan(client: &TransactionClient, rows: usize) -> tikv::Result<f64> {
 async fn command(args: &[&str]) -> Result<(f64, f64), Box<dyn Error>> {
     let (start, mut peak) = (Instant::now(), f64::NAN);
     let mut command = Command::new(env!("CARGO_BIN_EXE_tikv"));
-    let mut child = command
-        .args(args)
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .spawn()?;
+    command.args(args);
+    let mut child = ChildGuard::spawn(command.stdout(Stdio::null()).stderr(Stdio::piped()))?;
     while child.try_wait()?.is_none() {
         peak = peak_mib(child.id()).unwrap_or(peak);
         tokio::time::sleep(Duration::from_millis(5)).await;

@@ -3,6 +3,8 @@
 mod copy;
 #[path = "../../tests/common/descriptors.rs"]
 mod descriptors;
+#[path = "../../../tests/tests/process/guard.rs"]
+mod guard;
 mod health;
 mod program;
 mod released;

@@ -4,6 +4,7 @@ mod imports;
 mod layout;
 mod leftovers;
 mod mock_internals;
+mod processes;
 mod source;
 mod statics;
 mod style;

@@ -11,7 +11,7 @@ mod unattended;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use tempfile::TempDir;
@@ -22,6 +22,7 @@ use tokio::runtime::Runtime;
 
 use super::{PATIENCE, eventually};
 use crate::descriptors::cluster_builder;
+use crate::guard::ChildGuard;
 use crate::program;
 
 /// A cluster on threads of its own, so that a test can block, and a folder in which commands run.
@@ -175,7 +176,7 @@ fn config(keyspace: Option<&str>) -> tikv::Config {
 /// A running command, which is killed when this is dropped. It prints to files, so that it never
 /// blocks.
 pub(crate) struct Process {
-    child: Child,
+    child: ChildGuard,
     folder: TempDir,
 }
 
@@ -191,7 +192,7 @@ impl Process {
             .stdin(Stdio::piped())
             .stdout(output.unwrap_or(file("out").into()))
             .stderr(file("error"));
-        let child = command.spawn().unwrap();
+        let child = ChildGuard::spawn(&mut command).unwrap();
         Process { child, folder }
     }
 
@@ -212,7 +213,7 @@ impl Process {
         } else {
             Stdio::null()
         };
-        let child = command.stdout(output).stderr(full()).spawn().unwrap();
+        let child = ChildGuard::spawn(command.stdout(output).stderr(full())).unwrap();
         let folder = tempfile::tempdir().unwrap();
         (Process { child, folder }, unread)
     }
@@ -269,13 +270,6 @@ impl Process {
             "{found}: {error}"
         );
         self.printed("out")
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

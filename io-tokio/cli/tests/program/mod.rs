@@ -7,6 +7,7 @@ use std::process::{Command, Output, Stdio};
 use tikv_mock::server::GrpcCluster;
 
 use crate::descriptors::cluster_builder;
+use crate::guard::ChildGuard;
 
 /// The path of the program, for a shell that starts it.
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_tikv");
@@ -62,7 +63,7 @@ pub(crate) fn command(pd: impl ToString, args: impl IntoIterator<Item: AsRef<OsS
 
 /// Waits on another thread, because the cluster may run on this one.
 pub(crate) async fn run(mut command: Command) -> Ended {
-    let output = tokio::task::spawn_blocking(move || command.output().unwrap());
+    let output = tokio::task::spawn_blocking(move || ChildGuard::output(&mut command).unwrap());
     output.await.unwrap().into()
 }
 

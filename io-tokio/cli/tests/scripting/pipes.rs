@@ -32,9 +32,11 @@ async fn each_file_for_tls_may_be_a_pipe() {
         r#"cat cert.pem key.pem | "$TIKV" mirror --prefix k/ --once --status --target $TARGET \
            --ca /dev/stdin --cert /dev/stdin --client-key /dev/fd/0 \
            --target-ca /dev/fd/0 --target-cert /dev/stdin --target-client-key /dev/stdin"#,
-        // One program writes the FIFOs in its own order, and removes them.
+        // One program writes the FIFOs in its own order, and removes them. It blocks if the command
+        // fails, so it must not hold the output: the test waits for the end of that.
         r#"mkfifo a c k t
-           { cat key.pem >k; cat cert.pem >a; cat cert.pem >c; rm a c k; cat cert.pem >t; } &
+           { exec >/dev/null 2>&1
+             cat key.pem >k; cat cert.pem >a; cat cert.pem >c; rm a c k; cat cert.pem >t; } &
            "$TIKV" mirror --prefix k/ --end --target $TARGET --ca a --cert c --client-key k \
            --target-ca t --target-cert cert.pem --target-client-key key.pem"#,
     ] {

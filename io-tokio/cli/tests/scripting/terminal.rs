@@ -2,24 +2,25 @@
 //! util-linux provides the terminal.
 
 use std::io::{Read, Write};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tikv::Timestamp;
 use tikv_mock::server::GrpcCluster;
 
+use crate::guard::ChildGuard;
 use crate::program::{PROGRAM, command, start};
 
 /// A running program, which is killed when this is dropped.
 struct Running {
-    child: Child,
+    child: ChildGuard,
     printed: Arc<Mutex<Vec<u8>>>,
 }
 
 impl Running {
     fn start(mut command: Command) -> Self {
-        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+        let mut child = ChildGuard::spawn(command.stdout(Stdio::piped())).unwrap();
         let printed = Arc::new(Mutex::new(Vec::new()));
         let (mut out, copy) = (child.stdout.take().unwrap(), printed.clone());
         std::thread::spawn(move || {
@@ -63,13 +64,6 @@ impl Running {
     fn answer(&mut self, line: &str) {
         let input = self.child.stdin.as_mut().unwrap();
         input.write_all(line.as_bytes()).unwrap();
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

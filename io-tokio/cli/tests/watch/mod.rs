@@ -1,7 +1,7 @@
 //! `tikv watch`: its output, its ends, and its errors.
 
 use std::io::{BufRead, BufReader, Read};
-use std::process::{Child, ChildStdout, Stdio};
+use std::process::{ChildStdout, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
@@ -12,6 +12,7 @@ use tokio::runtime::Runtime;
 
 use super::{PATIENCE, eventually};
 use crate::descriptors::cluster_builder;
+use crate::guard::ChildGuard;
 use crate::program::command;
 
 /// A cluster on threads of its own, so that a test can block.
@@ -56,7 +57,7 @@ impl Setup {
         let args = ["watch"].into_iter().chain(flags.split_whitespace());
         let mut command = command(self.served.pd_address(), args);
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().unwrap();
+        let mut child = ChildGuard::spawn(&mut command).unwrap();
         let out = child.stdout.take().map(BufReader::new);
         let until = Instant::now() + PATIENCE;
         Watch { child, out, until }
@@ -65,7 +66,7 @@ impl Setup {
 
 /// A running command, which is killed when this is dropped.
 struct Watch {
-    child: Child,
+    child: ChildGuard,
     out: Option<BufReader<ChildStdout>>,
     until: Instant,
 }
@@ -105,13 +106,6 @@ impl Watch {
     #[cfg(unix)]
     fn stop(&self, signal: &str) {
         crate::program::signal(&self.child, signal);
-    }
-}
-
-impl Drop for Watch {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

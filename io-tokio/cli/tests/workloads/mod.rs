@@ -117,6 +117,7 @@ async fn the_keys_are_deleted_after_ctrl_c() {
     use std::process::Stdio;
     use std::sync::{Arc, Mutex};
 
+    use crate::guard::ChildGuard;
     use crate::program::{Ended, command, signal};
 
     for (flags, request, value_bytes, lines) in [
@@ -143,7 +144,7 @@ async fn the_keys_are_deleted_after_ctrl_c() {
         let line = format!("bench --time 60s --callers 2 {flags}");
         let mut bench = command(cluster.pd_address(), line.split(' '));
         let bench = bench.stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut bench = bench.spawn().unwrap();
+        let mut bench = ChildGuard::spawn(bench).unwrap();
         let row = loop {
             assert_eq!(bench.try_wait().unwrap(), None, "{flags}");
             let row = prints(&cluster, "scan --limit 1").await;
