@@ -17,7 +17,7 @@ quick *args:
 test *args:
     CARGO_PROFILE_DEV_INCREMENTAL=true cargo test --workspace {{ args }}
 
-# The checks that each change must pass, or some by name, or `--all`; `just ci --list` names them
+# The checks that each change must pass, or some by name, or `--all`; `--list` names them, and `--plan` shows which would run
 [group('each change')]
 ci *steps:
     .ci/run {{ steps }}

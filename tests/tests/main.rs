@@ -8,6 +8,7 @@ mod book_migration;
 mod book_testing;
 mod book_transport;
 mod child;
+mod ci_plan;
 mod compat;
 mod configuration;
 mod drops;
