@@ -19,6 +19,8 @@ const LANE: usize = 170;
 /// The first lane. The times are to the left of it.
 const FIRST: usize = 150;
 const HEAD: usize = 26;
+/// The length of a lost message's line. It ends between two lanes, so that no node seems to get it.
+const LOST: usize = LANE / 3;
 /// The longest text of a line. The whole text is in its tooltip.
 const TEXT_MAX: usize = 46;
 
@@ -211,12 +213,13 @@ fn write_run(timeline: &HtmlTimeline, layout: &Layout, out: &mut dyn Write) -> i
         writeln!(out, "<path class=\"lane\" d=\"M{x} 0V{height}\"/>")?;
     }
     write_times(timeline, out)?;
+    // To the right of all lanes, where no arrow crosses the text.
+    let note_x = layout.lanes.values().max().unwrap_or(&FIRST) + 9;
     for note in &timeline.notes {
         let (row, text) = (y(note.row), Escaped(&note.text));
         writeln!(
             out,
-            "<g class=\"note\"><path d=\"M{FIRST} {row}H{width}\"/><text x=\"{}\" y=\"{}\">{text}</text></g>",
-            FIRST + 4,
+            "<g class=\"note\"><path d=\"M{FIRST} {row}H{width}\"/><text x=\"{note_x}\" y=\"{}\">{text}</text></g>",
             row - 3
         )?;
     }
@@ -349,12 +352,12 @@ fn write_arrow(
             )
         }
         None => {
-            let middle = (x + to) / 2;
+            let cross = if right { x + LOST } else { x - LOST };
             write!(
                 out,
-                "<path class=\"{class} lost\" d=\"M{x} {row}L{middle} {row}\"/>\
+                "<path class=\"{class} lost\" d=\"M{x} {row}L{cross} {row}\"/>\
                  <path class=\"lost\" d=\"M{} {}l10 10m0-10l-10 10\"/>",
-                middle - 5,
+                cross - 5,
                 row - 5
             )
         }
