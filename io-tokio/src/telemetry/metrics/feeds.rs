@@ -19,7 +19,7 @@ metrics! {
     BEHIND: Counter "feed_behind_total" ["cause"] Count
         "Warnings of feeds that do not catch up: region, store, pd, lock, backlog, disk or consumer.";
     REGISTRATIONS: Counter "feed_registrations_total" ["cause"] Count
-        "Subscriptions to regions, each with a scan: start, pass, or the end of the one before.";
+        "Subscriptions to regions. Each makes its store scan the region.";
     ERRORS: Counter "feed_errors_total" ["type"] Count
         "Errors that feeds have returned: temporary, or final.";
     PASSES: Counter "feed_passes_total" [] Count
