@@ -201,7 +201,6 @@ async fn two_workers_take_different_jobs() -> Result<()> {
     Ok(())
 }
 
-// ANCHOR: lock_options
 /// Uses a coupon, unless it is missing or the price has changed since it was read.
 async fn redeem(txn: &Transaction) -> Result<bool> {
     let read_at = txn.read_timestamp();
@@ -219,7 +218,6 @@ async fn redeem(txn: &Transaction) -> Result<bool> {
     txn.put("refund/7", price).await?;
     Ok(true)
 }
-// ANCHOR_END: lock_options
 
 #[tokio::test]
 async fn a_coupon_is_used_once_at_the_current_price() -> Result<()> {

@@ -1,4 +1,4 @@
-//! The paths of all public items and re-exports of the releases `764d7d0` to 0.1.3.
+//! The paths of all public items and re-exports of the releases `764d7d0` to 0.1.4.
 //!
 //! `.ci/semver` checks an item only in the crate that defines it.
 //!
@@ -559,4 +559,23 @@ fn a_simulation_has_processes_and_a_fault_duration() {
         let output: u8 = sim.process("main", main).await;
         assert_eq!(output, 1);
     };
+}
+
+/// The items that 0.1.4 has added.
+#[test]
+fn commits_can_settle_and_simulated_clients_have_options() {
+    use std::time::Duration;
+
+    use tikv::driver::{Instant, ProtocolConfig, Received};
+    use tikv::{CommitMode, Config, TransactionClient};
+    use tikv_mock::{Cluster, Fault, Sim};
+
+    let _: fn(&TransactionClient, Duration) -> TransactionClient =
+        TransactionClient::with_auto_settle;
+    let _: fn(Received, Instant) -> Received = Received::with_arrival;
+    let _: fn(&Cluster, Config) -> Cluster = Cluster::with_client_config;
+    let _: fn(&Sim, Config) -> Sim = Sim::with_client_config;
+    let _: fn(&Sim, ProtocolConfig) -> Sim = Sim::with_client_config;
+    let _ = CommitMode::Unknown;
+    let _ = Fault::UndeterminedCommit;
 }

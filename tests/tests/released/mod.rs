@@ -1,6 +1,6 @@
 //! Format 1: the names, bytes and files that users of a release depend on.
 //!
-//! All expected values are literals, taken from the releases `764d7d0` to 0.1.3.
+//! All expected values are literals, taken from the releases `764d7d0` to 0.1.4.
 //! If a test here fails, repair the code and keep the value. A new option or format gets a new
 //! test. The command lines have such modules in their own packages, and
 //! `io-tokio/cli/tests/copy/samples` has the export files and the records of copies.
@@ -10,6 +10,7 @@ mod codec;
 mod commit_tokens;
 mod configuration;
 mod exports;
+mod gc_claims;
 mod implementations;
 mod inference;
 mod keyspaces;
