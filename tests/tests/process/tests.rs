@@ -26,14 +26,17 @@ fn is_running(id: &str) -> bool {
     fs::read(format!("/proc/{id}/cmdline")).is_ok_and(|it| !it.is_empty())
 }
 
-/// Extends a script of [`DETACHING`], so that it continues only when its process is `sleep`.
+/// Extends a script of [`DETACHING`], so that it continues only when its process is `sleep`. The
+/// command line shows that last: it is empty during `exec`.
 fn settled(script: &str) -> String {
-    format!(r#"{script}; until [ "$(cat /proc/$!/comm)" = sleep ]; do :; done"#)
+    let is_sleep = r#"read -rd '' name </proc/$!/cmdline && [ "$name" = sleep ]"#;
+    format!("{script}; until {is_sleep}; do :; done")
 }
 
 /// Starts a script that keeps running, and returns the id of its detached process.
 fn start(script: &str) -> (ChildGuard, String) {
-    let script = format!("{}; echo ready; sleep 600", settled(script));
+    // Without a later command, bash would replace itself with `sleep` by `exec`.
+    let script = format!("{}; echo ready; sleep 600; exit", settled(script));
     let mut child = ChildGuard::spawn(&mut bash(&script)).unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let id = lines.next().unwrap().unwrap();
