@@ -211,8 +211,9 @@ pub struct GrpcConfig {
     /// The most connections to each store. Default 4 (client-go: `grpc-connection-count`).
     ///
     /// The first request opens one connection. The client opens more if many or large requests are
-    /// in flight, or if the open connections do not respond. The connections share one queue: while
-    /// a connection is stalled or broken, requests prefer the others. The limit is 64.
+    /// in flight, or if the open connections do not respond. The connections share one queue.
+    /// Requests fill one connection at a time, and move to the next when it is full, slow, stalled
+    /// or broken. The limit is 64.
     pub connections: usize,
     /// The maximum number of requests in one message. Default 128 (client-go: `max-batch-size`).
     ///

@@ -1,5 +1,6 @@
 //! The driver on a simulated network with faults, in virtual time.
 
+mod bad_connection;
 mod connection_count;
 mod connections;
 mod connector;

@@ -25,7 +25,8 @@
 //! attempt fails and no other connection is up. A broken connection fails only the requests that
 //! were sent on it.
 //!
-//! The first request opens one connection. The others open under load, as `load` decides.
+//! The first request opens one connection. The others open under load, as `load` decides. Requests
+//! fill one of them at a time, as `current` decides.
 //!
 //! # The contract
 //!
@@ -42,6 +43,7 @@
 
 mod config;
 mod connection;
+mod current;
 mod invariants;
 mod load;
 mod queue;
@@ -64,6 +66,7 @@ pub use self::request::{Cancelled, Done, Entry, PRIORITY_HIGH, Rejected, Ticket}
 pub use self::stats::{MuxStats, Pending, Silence};
 
 use self::connection::{ConnectionState, MuxConnection, WriterState};
+use self::current::CurrentConnection;
 use self::load::LARGE_BYTES;
 use self::queue::{SendQueue, level};
 use self::request::MuxRequest;
@@ -90,8 +93,7 @@ pub struct Mux<T> {
     by_id: HashMap<u64, u32, FixedState>,
     /// Starts at 1, since 0 is the id of probes.
     next_id: u64,
-    /// The connection woken last.
-    last_woken: usize,
+    current: CurrentConnection,
     /// The error of the last attempt to connect, or of the last stream.
     last_failure: Arc<str>,
     last_used: Instant,
@@ -132,7 +134,7 @@ impl<T> Mux<T> {
             has_large_messages: false,
             by_id: HashMap::with_hasher(FixedState::default()),
             next_id: 1,
-            last_woken: 0,
+            current: CurrentConnection::new(),
             last_failure: Arc::from(""),
             last_used: Instant::ZERO,
             slow_score: None,
@@ -312,9 +314,10 @@ impl<T> Mux<T> {
         self.fail_sent(link.connection, &as_sent(error), done);
     }
 
-    /// Returns a writer to wake, because it has requests to send. Successive calls return
-    /// successive connections, but no more than the queued requests need. A connection that is
-    /// silent, or busy with large messages, comes last.
+    /// Returns a writer to wake, because it has requests to send. It is that of the connection used
+    /// last, unless that connection is late with its responses, full, or still writing. Successive
+    /// calls return further connections, but no more than the queued requests need. A connection
+    /// that is silent, or busy with large messages, comes last.
     pub fn poll_wake(&mut self) -> Option<Link> {
         let has_high_priority = self.queue.highest()? >= level(PRIORITY_HIGH);
         let is_woken =
@@ -324,20 +327,22 @@ impl<T> Mux<T> {
             return None;
         }
 
-        let used = self.used_connections;
+        // No request was queued later than this.
+        let now = self.last_used;
         let in_flight_max = self.config.in_flight_max;
-        let round_robin = (1..=used).map(|step| (self.last_woken + step) % used);
-        let ready = round_robin.filter(|index| {
+        let order = self.current.order(now, self.used_connections);
+        let ready = order.filter(|index| {
             let connection = &self.connections[*index];
             let is_parked = matches!(connection.state, ConnectionState::Up(WriterState::Parked));
             is_parked && (has_high_priority || connection.free_slots(in_flight_max) > 0)
         });
-        self.last_woken = ready.min_by_key(|index| self.delay_risk(&self.connections[*index]))?;
+        let index = ready.min_by_key(|index| self.delay_risk(&self.connections[*index]))?;
+        self.current.on_woken(now, index);
 
-        let connection = &mut self.connections[self.last_woken];
+        let connection = &mut self.connections[index];
         connection.state = ConnectionState::Up(WriterState::Woken);
         Some(Link {
-            connection: self.last_woken,
+            connection: index,
             generation: connection.generation,
         })
     }
@@ -368,6 +373,9 @@ impl<T> Mux<T> {
             return None;
         }
         connection.state = ConnectionState::Up(WriterState::Awake);
+        for part in &parts {
+            self.current.on_message(part.len());
+        }
 
         let first_id = self.next_id;
         self.next_id += parts.len() as u64;
@@ -395,8 +403,10 @@ impl<T> Mux<T> {
             self.slow_score = feedback.valid_score();
         }
 
+        let mut last_sent_at = None;
         for item in frame.items.drain(..) {
             self.has_large_messages |= item.body.len() >= LARGE_BYTES;
+            self.current.on_message(item.body.len());
             let Some(retired) = self.retire(link.connection, item.id) else {
                 self.stats.outdated += 1;
                 continue;
@@ -412,6 +422,7 @@ impl<T> Mux<T> {
                 continue;
             };
             self.stats.completed += 1;
+            last_sent_at = last_sent_at.max(Some(sent_at));
             let result = match item.arm {
                 0 => Err(self.empty_response_error()),
                 arm => Ok(Answer {
@@ -422,6 +433,9 @@ impl<T> Mux<T> {
                 }),
             };
             done.push(Done { completion, result });
+        }
+        if let Some(sent_at) = last_sent_at {
+            self.current.on_frame(now, link.connection, sent_at);
         }
         self.connections[link.connection].on_received(now);
     }

@@ -1,4 +1,4 @@
-//! The rule for the number of connections.
+//! The rules for the number of connections, and for the choice among them.
 
 use super::super::load::STALL;
 use super::*;
@@ -107,6 +107,38 @@ fn requests_avoid_a_connection_that_is_silent_or_carries_a_large_message() {
             assert_eq!(frame(&mut mux, now, links[1]), []);
             respond(&mut mux, now, links[1], &[id]);
         }
+    }
+}
+
+#[test]
+fn requests_stay_on_a_connection_that_responds_until_it_is_full() {
+    // The size of a request, and the moves to another connection in 200 requests.
+    for (bytes, expected) in [(100, 0..=1), (1_000, 3..=4), (3_000, 200..=200)] {
+        let mut mux = mux(MuxConfig::default());
+        push(&mut mux, 0..1);
+        let links = connect(&mut mux, NOW);
+        for link in &links {
+            while !frame(&mut mux, NOW, *link).is_empty() {}
+        }
+        respond(&mut mux, NOW, links[0], &[1]);
+        let mut used = Vec::new();
+        for step in 1..=300 {
+            let now = after(2 * step);
+            let part = part(0, bytes);
+            let request = Entry {
+                part,
+                ..entry(0, 0)
+            };
+            mux.push(now, request).unwrap();
+            let link = mux.poll_wake().unwrap();
+            let (id, _) = frame(&mut mux, now, link)[0];
+            assert_eq!(frame(&mut mux, now, link), []);
+            respond(&mut mux, after(2 * step + 2), link, &[id]);
+            used.push(link);
+        }
+        // The first requests measure the latency.
+        let moves = used[99..].windows(2).filter(|it| it[0] != it[1]).count();
+        assert!(expected.contains(&moves), "{bytes} bytes: {moves}");
     }
 }
 

@@ -1,0 +1,159 @@
+//! Calls while one of a store's four connections is stalled, slow or busy.
+
+use futures_util::future::join_all;
+use tikv_mock::network::Link;
+
+use super::*;
+use crate::common::simulated::ROUND_TRIP;
+
+/// The time during which a run starts calls.
+const RUN: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    /// One connection loses all packets, until the client replaces it after 3 s.
+    Stalled,
+    /// One connection has a round trip of this many milliseconds, instead of 2.
+    Slow(u64),
+    /// One connection carries 100 kB a second.
+    Narrow,
+    /// Each connection carries 1 MB a second.
+    AllNarrow,
+    /// Each connection carries 10 MB a second, and another caller reads 1 MB again and again.
+    LargeReads,
+    /// The same with writes.
+    LargeWrites,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Load {
+    /// Each caller starts a call when its last one has ended.
+    Callers(usize),
+    /// A call starts each time that this many milliseconds have passed.
+    Every(u32),
+}
+
+/// Returns the latencies of gets of a value with `bytes`. A fault of one connection hits the one
+/// with the index `bad`.
+async fn latencies(fault: Fault, bad: usize, load: Load, bytes: usize) -> Vec<Duration> {
+    let setup = Setup::new().await;
+    let raw = setup.raw(setup.config()).await;
+    let connections = setup.store_connections();
+    assert_eq!(connections.len(), 4);
+    raw.put("k", vec![7; bytes]).await.unwrap();
+    let limit_all = |rate| {
+        let link = Link::default().bytes_per_second(rate);
+        setup.network.set_link(&setup.store, link);
+    };
+    let large = vec![7; 1_000_000];
+    match fault {
+        Fault::Stalled => connections[bad].lose_packets(),
+        Fault::Slow(ms) => {
+            connections[bad].set_link(Link::default().latency(Duration::from_millis(ms / 2)));
+        }
+        Fault::Narrow => connections[bad].set_link(Link::default().bytes_per_second(100_000)),
+        Fault::AllNarrow => limit_all(1_000_000),
+        Fault::LargeReads | Fault::LargeWrites => {
+            raw.put("large", large.clone()).await.unwrap();
+            limit_all(10_000_000);
+        }
+    }
+
+    let began = Instant::now();
+    let timed_get = async || {
+        let began = Instant::now();
+        assert_eq!(raw.get("k").await.unwrap().unwrap().len(), bytes);
+        began.elapsed()
+    };
+    let caller = async |_| {
+        let mut latencies = Vec::new();
+        while began.elapsed() < RUN {
+            latencies.push(timed_get().await);
+        }
+        latencies
+    };
+    let gets = async {
+        match load {
+            Load::Callers(count) => join_all((0..count).map(caller)).await.concat(),
+            Load::Every(ms) => {
+                let starts = (0..).map(|index| Duration::from_millis(1) * ms * index);
+                let get_at = async |start| {
+                    sleep(start).await;
+                    timed_get().await
+                };
+                join_all(starts.take_while(|start| *start < RUN).map(get_at)).await
+            }
+        }
+    };
+    let large_calls = async {
+        while began.elapsed() < RUN {
+            match fault {
+                Fault::LargeReads => _ = raw.get("large").await.unwrap(),
+                Fault::LargeWrites => raw.put("large", large.clone()).await.unwrap(),
+                _ => break,
+            }
+        }
+    };
+    tokio::join!(gets, large_calls).0
+}
+
+/// The mean latency in milliseconds. A fault of one connection hits each of them in one run.
+async fn mean_ms(fault: Fault, load: Load, bytes: usize) -> f64 {
+    let runs = match fault {
+        Fault::Stalled | Fault::Slow(_) | Fault::Narrow => 4,
+        Fault::AllNarrow | Fault::LargeReads | Fault::LargeWrites => 1,
+    };
+    let mut all = Vec::new();
+    for bad in 0..runs {
+        all.extend(latencies(fault, bad, load, bytes).await);
+    }
+    all.iter().sum::<Duration>().as_secs_f64() * 1e3 / all.len() as f64
+}
+
+/// The limits are the results of 0.1.3, which sent each frame on the next connection.
+#[tokio::test(start_paused = true)]
+async fn calls_are_no_slower_than_with_round_robin() {
+    for (fault, load, bytes, round_robin_ms) in [
+        (Fault::Stalled, Load::Every(10), 100, 208.3),
+        (Fault::Stalled, Load::Callers(1), 100, 1234.1),
+        (Fault::Stalled, Load::Callers(16), 100, 1230.7),
+        (Fault::Slow(4), Load::Every(10), 100, 2.5),
+        (Fault::Slow(4), Load::Callers(1), 100, 2.5),
+        (Fault::Slow(10), Load::Every(10), 100, 4.0),
+        (Fault::Slow(40), Load::Every(10), 100, 11.5),
+        (Fault::Narrow, Load::Every(10), 1_000, 5.0),
+        (Fault::Narrow, Load::Callers(16), 1_000, 46.8),
+        (Fault::Narrow, Load::Every(10), 16_000, 403.2),
+        (Fault::AllNarrow, Load::Every(10), 16_000, 20.0),
+        (Fault::LargeReads, Load::Every(10), 100, 5.0),
+        (Fault::LargeReads, Load::Every(1), 100, 15.9),
+        (Fault::LargeWrites, Load::Every(10), 100, 5.0),
+        (Fault::LargeWrites, Load::Every(1), 100, 15.9),
+    ] {
+        let mean = mean_ms(fault, load, bytes).await;
+        // The backoff after a stall has jitter.
+        let limit = round_robin_ms * 1.03;
+        assert!(mean <= limit, "{fault:?}, {load:?}, {bytes} bytes: {mean}");
+    }
+}
+
+/// With round robin, the bad connection would get a quarter of the calls.
+#[tokio::test(start_paused = true)]
+async fn under_load_a_bad_connection_delays_few_calls() {
+    for (fault, load) in [
+        (Fault::Stalled, Load::Every(1)),
+        (Fault::Slow(10), Load::Every(1)),
+        (Fault::Slow(40), Load::Callers(1)),
+        (Fault::Narrow, Load::Every(1)),
+    ] {
+        for bad in 0..4 {
+            let all = latencies(fault, bad, load, 100).await;
+            let delayed = all.iter().filter(|it| **it > ROUND_TRIP).count();
+            let calls = all.len();
+            assert!(
+                delayed * 25 <= calls,
+                "{fault:?}, {load:?}: {delayed} of {calls}"
+            );
+        }
+    }
+}
