@@ -79,8 +79,10 @@ fn a_step_runs_if_it_is_named_or_if_an_input_may_have_changed() {
     let all = &*CONDITIONAL.join(" ");
     assert_eq!(repository.steps_after("", "--all"), all);
     assert_eq!(repository.steps_after("", "format go"), "go");
+    assert!(repository.run(".ci/run go --plan").contains("run      go"));
     for (change, steps) in [
         ("echo >>io-tokio/compat/src/lib.rs", "peers"),
+        ("echo >>core/src/api/transaction/compat.rs", "peers"),
         ("echo >>core/Cargo.toml", "dependents package peers"),
         ("touch tests/peers/go/load/new.go", "go"),
         ("touch docs/charts/new.py; git add --all", "charts"),

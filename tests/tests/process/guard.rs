@@ -27,7 +27,8 @@ impl ChildGuard {
         Ok(ChildGuard { child, _mark: mark })
     }
 
-    /// Like [`Command::output`], and then kills the descendants that are left.
+    /// Like [`Command::output`], and then kills the descendants that are left. Like that, it waits
+    /// for a descendant that keeps the child's output open.
     pub(crate) fn output(command: &mut Command) -> io::Result<Output> {
         let _mark = Mark::set(command);
         command.output()
