@@ -212,7 +212,7 @@ pub struct GrpcConfig {
     ///
     /// The first request opens one connection. The client opens more if many or large requests are
     /// in flight, or if the open connections do not respond. The connections share one queue.
-    /// Requests fill one connection at a time, and move to the next when it is full, slow, stalled
+    /// Light traffic uses one connection at a time, and moves to the next when it is slow, stalled
     /// or broken. The limit is 64.
     pub connections: usize,
     /// The maximum number of requests in one message. Default 128 (client-go: `max-batch-size`).

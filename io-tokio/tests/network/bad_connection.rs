@@ -15,20 +15,25 @@ enum Fault {
     Stalled,
     /// One connection has a round trip of this many milliseconds, instead of 2.
     Slow(u64),
+    /// The round trip takes 30 ms, and on one connection 120 ms.
+    DistantAndSlow,
     /// One connection carries 100 kB a second.
     Narrow,
     /// Each connection carries 1 MB a second.
     AllNarrow,
-    /// Each connection carries 10 MB a second, and another caller reads 1 MB again and again.
-    LargeReads,
+    /// Each connection carries 10 MB a second, and another caller reads this many bytes again and
+    /// again.
+    LargeReads(usize),
     /// The same with writes.
-    LargeWrites,
+    LargeWrites(usize),
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Load {
     /// Each caller starts a call when its last one has ended.
-    Callers(usize),
+    Callers(u32),
+    /// The same, but the callers begin 1 ms apart, so that they do not share one frame.
+    Staggered(u32),
     /// A call starts each time that this many milliseconds have passed.
     Every(u32),
 }
@@ -36,7 +41,11 @@ enum Load {
 /// Returns the latencies of gets of a value with `bytes`. A fault of one connection hits the one
 /// with the index `bad`.
 async fn latencies(fault: Fault, bad: usize, load: Load, bytes: usize) -> Vec<Duration> {
+    let with_round_trip = |ms| Link::default().latency(Duration::from_millis(ms) / 2);
     let setup = Setup::new().await;
+    if matches!(fault, Fault::DistantAndSlow) {
+        setup.network.set_link(&setup.store, with_round_trip(30));
+    }
     let raw = setup.raw(setup.config()).await;
     let connections = setup.store_connections();
     assert_eq!(connections.len(), 4);
@@ -45,16 +54,14 @@ async fn latencies(fault: Fault, bad: usize, load: Load, bytes: usize) -> Vec<Du
         let link = Link::default().bytes_per_second(rate);
         setup.network.set_link(&setup.store, link);
     };
-    let large = vec![7; 1_000_000];
     match fault {
         Fault::Stalled => connections[bad].lose_packets(),
-        Fault::Slow(ms) => {
-            connections[bad].set_link(Link::default().latency(Duration::from_millis(ms / 2)));
-        }
+        Fault::Slow(ms) => connections[bad].set_link(with_round_trip(ms)),
+        Fault::DistantAndSlow => connections[bad].set_link(with_round_trip(120)),
         Fault::Narrow => connections[bad].set_link(Link::default().bytes_per_second(100_000)),
         Fault::AllNarrow => limit_all(1_000_000),
-        Fault::LargeReads | Fault::LargeWrites => {
-            raw.put("large", large.clone()).await.unwrap();
+        Fault::LargeReads(large) | Fault::LargeWrites(large) => {
+            raw.put("large", vec![7; large]).await.unwrap();
             limit_all(10_000_000);
         }
     }
@@ -65,7 +72,8 @@ async fn latencies(fault: Fault, bad: usize, load: Load, bytes: usize) -> Vec<Du
         assert_eq!(raw.get("k").await.unwrap().unwrap().len(), bytes);
         began.elapsed()
     };
-    let caller = async |_| {
+    let caller = async |start| {
+        tokio::time::sleep_until(began + start).await;
         let mut latencies = Vec::new();
         while began.elapsed() < RUN {
             latencies.push(timed_get().await);
@@ -74,7 +82,12 @@ async fn latencies(fault: Fault, bad: usize, load: Load, bytes: usize) -> Vec<Du
     };
     let gets = async {
         match load {
-            Load::Callers(count) => join_all((0..count).map(caller)).await.concat(),
+            Load::Callers(count) | Load::Staggered(count) => {
+                let step = Duration::from_millis(matches!(load, Load::Staggered(_)).into());
+                join_all((0..count).map(|index| caller(step * index)))
+                    .await
+                    .concat()
+            }
             Load::Every(ms) => {
                 let starts = (0..).map(|index| Duration::from_millis(1) * ms * index);
                 let get_at = async |start| {
@@ -88,8 +101,8 @@ async fn latencies(fault: Fault, bad: usize, load: Load, bytes: usize) -> Vec<Du
     let large_calls = async {
         while began.elapsed() < RUN {
             match fault {
-                Fault::LargeReads => _ = raw.get("large").await.unwrap(),
-                Fault::LargeWrites => raw.put("large", large.clone()).await.unwrap(),
+                Fault::LargeReads(_) => _ = raw.get("large").await.unwrap(),
+                Fault::LargeWrites(large) => raw.put("large", vec![7; large]).await.unwrap(),
                 _ => break,
             }
         }
@@ -100,8 +113,8 @@ async fn latencies(fault: Fault, bad: usize, load: Load, bytes: usize) -> Vec<Du
 /// The mean latency in milliseconds. A fault of one connection hits each of them in one run.
 async fn mean_ms(fault: Fault, load: Load, bytes: usize) -> f64 {
     let runs = match fault {
-        Fault::Stalled | Fault::Slow(_) | Fault::Narrow => 4,
-        Fault::AllNarrow | Fault::LargeReads | Fault::LargeWrites => 1,
+        Fault::Stalled | Fault::Slow(_) | Fault::DistantAndSlow | Fault::Narrow => 4,
+        Fault::AllNarrow | Fault::LargeReads(_) | Fault::LargeWrites(_) => 1,
     };
     let mut all = Vec::new();
     for bad in 0..runs {
@@ -124,15 +137,20 @@ async fn calls_are_no_slower_than_with_round_robin() {
         (Fault::Narrow, Load::Every(10), 1_000, 5.0),
         (Fault::Narrow, Load::Callers(16), 1_000, 46.8),
         (Fault::Narrow, Load::Every(10), 16_000, 403.2),
+        (Fault::DistantAndSlow, Load::Staggered(16), 100, 52.5),
+        (Fault::AllNarrow, Load::Every(1), 3_000, 7.0),
+        (Fault::LargeReads(60_000), Load::Every(1), 100, 4.2),
+        (Fault::LargeWrites(60_000), Load::Every(1), 100, 4.2),
         (Fault::AllNarrow, Load::Every(10), 16_000, 20.0),
-        (Fault::LargeReads, Load::Every(10), 100, 5.0),
-        (Fault::LargeReads, Load::Every(1), 100, 15.9),
-        (Fault::LargeWrites, Load::Every(10), 100, 5.0),
-        (Fault::LargeWrites, Load::Every(1), 100, 15.9),
+        (Fault::LargeReads(1_000_000), Load::Every(10), 100, 5.0),
+        (Fault::LargeReads(1_000_000), Load::Every(1), 100, 15.9),
+        (Fault::LargeWrites(1_000_000), Load::Every(10), 100, 5.0),
+        (Fault::LargeWrites(1_000_000), Load::Every(1), 100, 15.9),
     ] {
         let mean = mean_ms(fault, load, bytes).await;
         // The backoff after a stall has jitter.
-        let limit = round_robin_ms * 1.03;
+        let is_stalled = matches!(fault, Fault::Stalled);
+        let limit = round_robin_ms * if is_stalled { 1.03 } else { 1.005 };
         assert!(mean <= limit, "{fault:?}, {load:?}, {bytes} bytes: {mean}");
     }
 }

@@ -1,28 +1,33 @@
 //! Decides how long requests stay on one connection.
 //!
 //! Requests on one connection share frames, and so do their responses. That saves system calls and
-//! wake-ups in the client and in the store. So a multiplexer fills its *current* connection, and
-//! moves to the next one when that is:
+//! wake-ups in the client and in the store. So a multiplexer stays on its *current* connection for
+//! 100 ms, unless that is *late*: it has responded to no request that was sent within twice the
+//! store's usual latency, or within 20 ms if that is shorter. A stalled connection is late, and so
+//! is one that is much slower than the others.
 //!
-//! - **late:** it has responded to no request of the recent past, which is twice the store's usual
-//!   latency and at most 20 ms. A stalled connection is late, and so is one that is much slower than
-//!   the others. With few requests every connection is late, so they alternate.
-//! - **full:** 64 KiB have been sent and received since the last move, or one message of 2 KiB. One
-//!   thread of the store serves a connection, and its bandwidth may be limited, so heavy traffic
-//!   needs all connections. This also ends the use of one that is only a little slower.
+//! Each frame takes the next connection where a single one could delay requests:
+//!
+//! - **With many requests.** One thread of the store serves a connection, and its bandwidth may be
+//!   limited. Frames are also full enough then.
+//! - **With messages that are not small.** The requests that follow one would wait behind it.
+//! - **With a distant store.** Its responses take too long to show that a connection is late.
 
 use std::time::Duration;
 
+use super::load::LARGE_BYTES;
 use crate::base::Instant;
 
+/// The longest use of one connection, so that one that is a little slower gets only its share.
+/// Messages are counted in periods of the same length.
+const PERIOD: Duration = Duration::from_millis(100);
+/// The most requests and responses of a period for one connection: 10,000 requests a second.
+const PERIOD_MESSAGES_MAX: u32 = 2_000;
+/// The size from which a message is not small.
+const SMALL_BYTES_LIMIT: usize = 2 << 10;
 /// The longest time for which a connection stays current without a response. If it has stalled,
-/// the requests of this time wait until it is replaced.
+/// the requests of this time wait until it is replaced. A store that always takes longer is distant.
 const PATIENCE_MAX: Duration = Duration::from_millis(20);
-/// The traffic that fills a connection.
-const FULL_BYTES: usize = 64 << 10;
-/// The size from which one message fills a connection. Such messages gain little from sharing a
-/// frame.
-const FULL_MESSAGE_BYTES: usize = 2 << 10;
 /// About the number of frames that determine the usual latency. A slow connection must be left
 /// before it has changed that latency.
 const LATENCY_FRAMES: u32 = 32;
@@ -31,45 +36,62 @@ const LATENCY_FRAMES: u32 = 32;
 #[derive(Debug)]
 pub(super) struct CurrentConnection {
     index: usize,
-    /// The time from which it is late.
+    /// The end of its use at the latest.
+    ends_at: Instant,
     late_from: Instant,
-    /// The bytes that are missing until it is full.
-    free_bytes: usize,
     /// A moving average over all connections.
     usual_latency: Duration,
+    /// Whether a response has ever taken less than [`PATIENCE_MAX`].
+    is_store_near: bool,
+    period_end: Instant,
+    period_messages: u32,
+    /// The time until which the traffic needs all connections.
+    heavy_until: Instant,
 }
 
 impl CurrentConnection {
     pub(super) fn new() -> Self {
         CurrentConnection {
             index: 0,
+            ends_at: Instant::ZERO,
             late_from: Instant::ZERO,
-            free_bytes: 0,
             usual_latency: Duration::ZERO,
+            is_store_near: false,
+            period_end: Instant::ZERO,
+            period_messages: 0,
+            heavy_until: Instant::ZERO,
         }
     }
 
     /// The indexes of `count` connections, in the order of preference.
     pub(super) fn order(&self, now: Instant, count: usize) -> impl Iterator<Item = usize> + use<> {
-        let first = self.index + usize::from(self.is_late_or_full(now));
+        let first = self.index + usize::from(!self.stays(now));
         (first..first + count).map(move |index| index % count)
     }
 
     /// Records that a connection gets the queued requests.
     pub(super) fn on_woken(&mut self, now: Instant, index: usize) {
-        if index != self.index || self.is_late_or_full(now) {
+        if index != self.index || !self.stays(now) {
             self.index = index;
+            self.ends_at = now + PERIOD;
             self.late_from = now + self.patience();
-            self.free_bytes = FULL_BYTES;
         }
     }
 
     /// Records a request or a response on any connection.
-    pub(super) fn on_message(&mut self, bytes: usize) {
-        if bytes >= FULL_MESSAGE_BYTES {
-            self.free_bytes = 0;
+    pub(super) fn on_message(&mut self, now: Instant, bytes: usize) {
+        if now >= self.period_end {
+            self.period_end = now + PERIOD;
+            self.period_messages = 0;
         }
-        self.free_bytes = self.free_bytes.saturating_sub(bytes);
+        self.period_messages = self.period_messages.saturating_add(1);
+        if bytes >= LARGE_BYTES {
+            // The size of a response is not known in advance, and even a rare one of this size
+            // would delay all requests behind it.
+            self.heavy_until = Instant::FAR_FUTURE;
+        } else if bytes >= SMALL_BYTES_LIMIT || self.period_messages > PERIOD_MESSAGES_MAX {
+            self.heavy_until = self.heavy_until.max(self.period_end + PERIOD);
+        }
     }
 
     /// Records a frame of responses, of whose requests the last one was sent at `sent_at`. The
@@ -77,14 +99,15 @@ impl CurrentConnection {
     pub(super) fn on_frame(&mut self, now: Instant, index: usize, sent_at: Instant) {
         // The limit keeps one long wait for a lock from dominating the average.
         let latency = (now - sent_at).min(PATIENCE_MAX);
+        self.is_store_near |= latency < PATIENCE_MAX;
         self.usual_latency = (self.usual_latency * (LATENCY_FRAMES - 1) + latency) / LATENCY_FRAMES;
         if index == self.index {
             self.late_from = self.late_from.max(sent_at + self.patience());
         }
     }
 
-    fn is_late_or_full(&self, now: Instant) -> bool {
-        now >= self.late_from || self.free_bytes == 0
+    fn stays(&self, now: Instant) -> bool {
+        self.is_store_near && now >= self.heavy_until && now < self.ends_at && now < self.late_from
     }
 
     fn patience(&self) -> Duration {
@@ -96,13 +119,15 @@ impl CurrentConnection {
 mod tests {
     use super::*;
 
+    /// Times are in milliseconds.
     #[derive(Clone, Copy, Debug)]
     enum Event {
         /// A frame arrives: its connection, and the times of its last request and its arrival.
         Frame(usize, u64, u64),
-        /// Some messages of one size.
-        Messages(usize, usize),
-        Woken(usize, u64),
+        /// The number of messages, the size of each, and their time.
+        Messages(usize, usize, u64),
+        /// Connection 1 is woken.
+        Woken(u64),
     }
     use Event::*;
 
@@ -111,30 +136,48 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_stays_current_until_it_is_late_or_full() {
+    fn a_connection_stays_current_while_it_is_prompt_and_the_traffic_is_light() {
         // The store's latency, the events after connection 1 became current at 0, the time of the
         // next request, and whether that stays on connection 1.
         let table: &[(u64, &[Event], u64, bool)] = &[
             (3, &[], 5, true),
             (3, &[], 6, false),
-            (100, &[], 19, true),
-            (100, &[], 20, false),
+            (19, &[], 19, true),
+            (19, &[], 20, false),
+            // A store that is only overloaded is not distant.
+            (20, &[], 0, false),
+            (20, &[Frame(0, 0, 5)], 5, true),
             // Only its own responses extend the time, and only from their request on.
             (3, &[Frame(1, 4, 7)], 9, true),
             (3, &[Frame(1, 4, 7)], 10, false),
             (3, &[Frame(0, 4, 7)], 7, false),
             (3, &[Frame(1, 0, 10)], 10, false),
-            (3, &[Woken(1, 5)], 6, false),
-            // A long wait neither shortens nor extends it.
-            (3, &[Frame(1, 999, 1002), Frame(1, 0, 1002)], 1004, true),
-            (3, &[Frame(1, 0, 1000), Frame(1, 1000, 1003)], 1008, false),
-            (3, &[Messages(63, 1024)], 1, true),
-            (3, &[Messages(64, 1024)], 1, false),
-            (3, &[Messages(1, 2047)], 1, true),
-            (3, &[Messages(1, 2048)], 1, false),
-            // It begins again if it is chosen although it is late or full.
-            (3, &[Woken(1, 50)], 55, true),
-            (3, &[Messages(1, 2048), Woken(1, 1)], 1, true),
+            (3, &[Woken(5)], 6, false),
+            (3, &[Frame(1, 96, 99)], 99, true),
+            (3, &[Frame(1, 96, 99)], 100, false),
+            // It begins again if it is chosen although it is late.
+            (3, &[Woken(50)], 55, true),
+            // A long wait neither shortens nor extends the time.
+            (3, &[Frame(1, 89, 92), Frame(1, 0, 92)], 94, true),
+            (3, &[Frame(1, 0, 1000), Woken(1000)], 1008, false),
+            (3, &[Messages(2000, 2047, 0)], 1, true),
+            (3, &[Messages(2001, 1, 0)], 1, false),
+            (3, &[Messages(1, 2048, 0)], 1, false),
+            (
+                3,
+                &[Messages(2000, 1, 0), Messages(1, 1, 100), Woken(100)],
+                101,
+                true,
+            ),
+            // Heavy traffic counts until the end of the next period.
+            (3, &[Messages(2001, 1, 0), Woken(198)], 199, false),
+            (3, &[Messages(1, 65535, 0), Woken(198)], 200, true),
+            (
+                3,
+                &[Messages(1, 65536, 0), Messages(1, 2048, 0), Woken(9000)],
+                9000,
+                false,
+            ),
         ];
         for (latency_ms, events, now_ms, stays) in table {
             let mut current = CurrentConnection::new();
@@ -146,8 +189,10 @@ mod tests {
             for event in *events {
                 match *event {
                     Frame(index, sent, now) => current.on_frame(at(now), index, at(sent)),
-                    Messages(count, bytes) => (0..count).for_each(|_| current.on_message(bytes)),
-                    Woken(index, now) => current.on_woken(at(now), index),
+                    Messages(count, bytes, now) => {
+                        (0..count).for_each(|_| current.on_message(at(now), bytes));
+                    }
+                    Woken(now) => current.on_woken(at(now), 1),
                 }
             }
             let order: Vec<_> = current.order(at(*now_ms), 3).collect();

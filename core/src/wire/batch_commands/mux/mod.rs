@@ -25,8 +25,8 @@
 //! attempt fails and no other connection is up. A broken connection fails only the requests that
 //! were sent on it.
 //!
-//! The first request opens one connection. The others open under load, as `load` decides. Requests
-//! fill one of them at a time, as `current` decides.
+//! The first request opens one connection. The others open under load, as `load` decides. Light
+//! traffic uses one of them at a time, as `current` decides.
 //!
 //! # The contract
 //!
@@ -314,8 +314,8 @@ impl<T> Mux<T> {
         self.fail_sent(link.connection, &as_sent(error), done);
     }
 
-    /// Returns a writer to wake, because it has requests to send. It is that of the connection used
-    /// last, unless that connection is late with its responses, full, or still writing. Successive
+    /// Returns a writer to wake, because it has requests to send. Light traffic stays on one
+    /// connection for a while, unless that is late with its responses or still writing. Successive
     /// calls return further connections, but no more than the queued requests need. A connection
     /// that is silent, or busy with large messages, comes last.
     pub fn poll_wake(&mut self) -> Option<Link> {
@@ -374,7 +374,7 @@ impl<T> Mux<T> {
         }
         connection.state = ConnectionState::Up(WriterState::Awake);
         for part in &parts {
-            self.current.on_message(part.len());
+            self.current.on_message(now, part.len());
         }
 
         let first_id = self.next_id;
@@ -406,7 +406,7 @@ impl<T> Mux<T> {
         let mut last_sent_at = None;
         for item in frame.items.drain(..) {
             self.has_large_messages |= item.body.len() >= LARGE_BYTES;
-            self.current.on_message(item.body.len());
+            self.current.on_message(now, item.body.len());
             let Some(retired) = self.retire(link.connection, item.id) else {
                 self.stats.outdated += 1;
                 continue;
@@ -510,6 +510,7 @@ impl<T> Mux<T> {
     pub fn on_idle_closed(&mut self) {
         self.used_connections = 1;
         self.has_large_messages = false;
+        self.current = CurrentConnection::new();
         for connection in &mut self.connections {
             // No link has this generation, so later events are ignored.
             connection.begin_generation();

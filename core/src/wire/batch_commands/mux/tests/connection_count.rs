@@ -111,9 +111,9 @@ fn requests_avoid_a_connection_that_is_silent_or_carries_a_large_message() {
 }
 
 #[test]
-fn requests_stay_on_a_connection_that_responds_until_it_is_full() {
-    // The size of a request, and the moves to another connection in 200 requests.
-    for (bytes, expected) in [(100, 0..=1), (1_000, 3..=4), (3_000, 200..=200)] {
+fn small_requests_stay_on_a_connection_that_responds() {
+    // The size of a request, and the moves to another connection in 200 requests, or 400 ms.
+    for (bytes, expected) in [(1_000, 4), (3_000, 200)] {
         let mut mux = mux(MuxConfig::default());
         push(&mut mux, 0..1);
         let links = connect(&mut mux, NOW);
@@ -138,7 +138,7 @@ fn requests_stay_on_a_connection_that_responds_until_it_is_full() {
         }
         // The first requests measure the latency.
         let moves = used[99..].windows(2).filter(|it| it[0] != it[1]).count();
-        assert!(expected.contains(&moves), "{bytes} bytes: {moves}");
+        assert_eq!(moves, expected, "{bytes} bytes");
     }
 }
 
