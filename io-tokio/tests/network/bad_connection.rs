@@ -17,6 +17,8 @@ enum Fault {
     Slow(u64),
     /// The round trip takes 30 ms, and on one connection 120 ms.
     DistantAndSlow,
+    /// The same, but the store has responded quickly before.
+    LoadedAndSlow,
     /// One connection carries 100 kB a second.
     Narrow,
     /// Each connection carries 1 MB a second.
@@ -58,6 +60,10 @@ async fn latencies(fault: Fault, bad: usize, load: Load, bytes: usize) -> Vec<Du
         Fault::Stalled => connections[bad].lose_packets(),
         Fault::Slow(ms) => connections[bad].set_link(with_round_trip(ms)),
         Fault::DistantAndSlow => connections[bad].set_link(with_round_trip(120)),
+        Fault::LoadedAndSlow => {
+            setup.network.set_link(&setup.store, with_round_trip(30));
+            connections[bad].set_link(with_round_trip(120));
+        }
         Fault::Narrow => connections[bad].set_link(Link::default().bytes_per_second(100_000)),
         Fault::AllNarrow => limit_all(1_000_000),
         Fault::LargeReads(large) | Fault::LargeWrites(large) => {
@@ -113,8 +119,8 @@ async fn latencies(fault: Fault, bad: usize, load: Load, bytes: usize) -> Vec<Du
 /// The mean latency in milliseconds. A fault of one connection hits each of them in one run.
 async fn mean_ms(fault: Fault, load: Load, bytes: usize) -> f64 {
     let runs = match fault {
-        Fault::Stalled | Fault::Slow(_) | Fault::DistantAndSlow | Fault::Narrow => 4,
         Fault::AllNarrow | Fault::LargeReads(_) | Fault::LargeWrites(_) => 1,
+        _ => 4,
     };
     let mut all = Vec::new();
     for bad in 0..runs {
@@ -138,6 +144,7 @@ async fn calls_are_no_slower_than_with_round_robin() {
         (Fault::Narrow, Load::Callers(16), 1_000, 46.8),
         (Fault::Narrow, Load::Every(10), 16_000, 403.2),
         (Fault::DistantAndSlow, Load::Staggered(16), 100, 52.5),
+        (Fault::LoadedAndSlow, Load::Staggered(16), 100, 52.5),
         (Fault::AllNarrow, Load::Every(1), 3_000, 7.0),
         (Fault::LargeReads(60_000), Load::Every(1), 100, 4.2),
         (Fault::LargeWrites(60_000), Load::Every(1), 100, 4.2),

@@ -3,31 +3,38 @@
 //! Requests on one connection share frames, and so do their responses. That saves system calls and
 //! wake-ups in the client and in the store. So a multiplexer stays on its *current* connection for
 //! 100 ms, unless that is *late*: it has responded to no request that was sent within twice the
-//! store's usual latency, or within 20 ms if that is shorter. A stalled connection is late, and so
+//! store's usual latency, or within 60 ms if that is shorter. A stalled connection is late, and so
 //! is one that is much slower than the others.
 //!
 //! Each frame takes the next connection where a single one could delay requests:
 //!
-//! - **With many requests.** One thread of the store serves a connection, and its bandwidth may be
+//! - **With heavy traffic.** One thread of the store serves a connection, and its bandwidth may be
 //!   limited. Frames are also full enough then.
 //! - **With messages that are not small.** The requests that follow one would wait behind it.
-//! - **With a distant store.** Its responses take too long to show that a connection is late.
+//! - **With a distant store.** Its responses take too long to show that a connection is late. That
+//!   can be true of an overloaded store too, but that store gains most from fuller frames.
 
 use std::time::Duration;
 
-use super::load::LARGE_BYTES;
 use crate::base::Instant;
 
 /// The longest use of one connection, so that one that is a little slower gets only its share.
-/// Messages are counted in periods of the same length.
+/// Traffic is measured in periods of the same length.
 const PERIOD: Duration = Duration::from_millis(100);
-/// The most requests and responses of a period for one connection: 10,000 requests a second.
-const PERIOD_MESSAGES_MAX: u32 = 2_000;
+/// The most traffic of a period for one connection: 5 MB a second.
+const PERIOD_BYTES_MAX: usize = 500_000;
+/// The least size with which a request or a response counts, since each takes the store's time. So
+/// one connection gets at most 10,000 requests a second.
+const MESSAGE_BYTES_MIN: usize = 250;
 /// The size from which a message is not small.
 const SMALL_BYTES_LIMIT: usize = 2 << 10;
 /// The longest time for which a connection stays current without a response. If it has stalled,
-/// the requests of this time wait until it is replaced. A store that always takes longer is distant.
-const PATIENCE_MAX: Duration = Duration::from_millis(20);
+/// the requests of this time wait until it is replaced. Round robin on four connections sends it
+/// as many: a quarter of those of the 250 ms in which it does not count as silent.
+const PATIENCE_MAX: Duration = Duration::from_millis(60);
+/// A store is near if it has ever responded within this time, so that the patience can be twice
+/// its latency.
+const NEAR: Duration = Duration::from_millis(30);
 /// About the number of frames that determine the usual latency. A slow connection must be left
 /// before it has changed that latency.
 const LATENCY_FRAMES: u32 = 32;
@@ -41,10 +48,9 @@ pub(super) struct CurrentConnection {
     late_from: Instant,
     /// A moving average over all connections.
     usual_latency: Duration,
-    /// Whether a response has ever taken less than [`PATIENCE_MAX`].
     is_store_near: bool,
     period_end: Instant,
-    period_messages: u32,
+    period_bytes: usize,
     /// The time until which the traffic needs all connections.
     heavy_until: Instant,
 }
@@ -58,7 +64,7 @@ impl CurrentConnection {
             usual_latency: Duration::ZERO,
             is_store_near: false,
             period_end: Instant::ZERO,
-            period_messages: 0,
+            period_bytes: 0,
             heavy_until: Instant::ZERO,
         }
     }
@@ -82,15 +88,13 @@ impl CurrentConnection {
     pub(super) fn on_message(&mut self, now: Instant, bytes: usize) {
         if now >= self.period_end {
             self.period_end = now + PERIOD;
-            self.period_messages = 0;
+            self.period_bytes = 0;
         }
-        self.period_messages = self.period_messages.saturating_add(1);
-        if bytes >= LARGE_BYTES {
-            // The size of a response is not known in advance, and even a rare one of this size
-            // would delay all requests behind it.
-            self.heavy_until = Instant::FAR_FUTURE;
-        } else if bytes >= SMALL_BYTES_LIMIT || self.period_messages > PERIOD_MESSAGES_MAX {
-            self.heavy_until = self.heavy_until.max(self.period_end + PERIOD);
+        self.period_bytes = self
+            .period_bytes
+            .saturating_add(bytes.max(MESSAGE_BYTES_MIN));
+        if bytes >= SMALL_BYTES_LIMIT || self.period_bytes > PERIOD_BYTES_MAX {
+            self.heavy_until = self.period_end + PERIOD;
         }
     }
 
@@ -99,7 +103,7 @@ impl CurrentConnection {
     pub(super) fn on_frame(&mut self, now: Instant, index: usize, sent_at: Instant) {
         // The limit keeps one long wait for a lock from dominating the average.
         let latency = (now - sent_at).min(PATIENCE_MAX);
-        self.is_store_near |= latency < PATIENCE_MAX;
+        self.is_store_near |= latency < NEAR;
         self.usual_latency = (self.usual_latency * (LATENCY_FRAMES - 1) + latency) / LATENCY_FRAMES;
         if index == self.index {
             self.late_from = self.late_from.max(sent_at + self.patience());
@@ -107,7 +111,8 @@ impl CurrentConnection {
     }
 
     fn stays(&self, now: Instant) -> bool {
-        self.is_store_near && now >= self.heavy_until && now < self.ends_at && now < self.late_from
+        let needs_all = now < self.heavy_until || !self.is_store_near;
+        !needs_all && now < self.ends_at && now < self.late_from
     }
 
     fn patience(&self) -> Duration {
@@ -142,11 +147,11 @@ mod tests {
         let table: &[(u64, &[Event], u64, bool)] = &[
             (3, &[], 5, true),
             (3, &[], 6, false),
-            (19, &[], 19, true),
-            (19, &[], 20, false),
+            (29, &[], 57, true),
+            (30, &[], 0, false),
             // A store that is only overloaded is not distant.
-            (20, &[], 0, false),
-            (20, &[Frame(0, 0, 5)], 5, true),
+            (200, &[Frame(0, 0, 5), Woken(100)], 159, true),
+            (200, &[Frame(0, 0, 5), Woken(100)], 160, false),
             // Only its own responses extend the time, and only from their request on.
             (3, &[Frame(1, 4, 7)], 9, true),
             (3, &[Frame(1, 4, 7)], 10, false),
@@ -159,8 +164,10 @@ mod tests {
             (3, &[Woken(50)], 55, true),
             // A long wait neither shortens nor extends the time.
             (3, &[Frame(1, 89, 92), Frame(1, 0, 92)], 94, true),
-            (3, &[Frame(1, 0, 1000), Woken(1000)], 1008, false),
-            (3, &[Messages(2000, 2047, 0)], 1, true),
+            (3, &[Frame(1, 0, 1000), Woken(1000)], 1010, false),
+            (3, &[Messages(2000, 250, 0)], 1, true),
+            (3, &[Messages(244, 2047, 0)], 1, true),
+            (3, &[Messages(245, 2047, 0)], 1, false),
             (3, &[Messages(2001, 1, 0)], 1, false),
             (3, &[Messages(1, 2048, 0)], 1, false),
             (
@@ -171,13 +178,7 @@ mod tests {
             ),
             // Heavy traffic counts until the end of the next period.
             (3, &[Messages(2001, 1, 0), Woken(198)], 199, false),
-            (3, &[Messages(1, 65535, 0), Woken(198)], 200, true),
-            (
-                3,
-                &[Messages(1, 65536, 0), Messages(1, 2048, 0), Woken(9000)],
-                9000,
-                false,
-            ),
+            (3, &[Messages(1, 1 << 20, 0), Woken(198)], 200, true),
         ];
         for (latency_ms, events, now_ms, stays) in table {
             let mut current = CurrentConnection::new();

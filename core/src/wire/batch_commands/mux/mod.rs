@@ -510,7 +510,6 @@ impl<T> Mux<T> {
     pub fn on_idle_closed(&mut self) {
         self.used_connections = 1;
         self.has_large_messages = false;
-        self.current = CurrentConnection::new();
         for connection in &mut self.connections {
             // No link has this generation, so later events are ignored.
             connection.begin_generation();
