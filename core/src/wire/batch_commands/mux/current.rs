@@ -2,24 +2,24 @@
 //!
 //! Requests on one connection share frames, and so do their responses. That saves system calls and
 //! wake-ups in the client and in the store. So a multiplexer stays on its *current* connection for
-//! 100 ms, unless that is *late*: it has responded to no request that was sent within twice the
-//! store's usual latency, or within 60 ms if that is shorter. A stalled connection is late, and so
-//! is one that is much slower than the others.
+//! a second, unless that is *late*: it has responded to no request that was sent within twice the
+//! store's usual latency, or it has not responded at all for 60 ms. A stalled connection is late,
+//! and so is one that is much slower than the others.
 //!
 //! Each frame takes the next connection where a single one could delay requests:
 //!
 //! - **With heavy traffic.** One thread of the store serves a connection, and its bandwidth may be
 //!   limited. Frames are also full enough then.
 //! - **With messages that are not small.** The requests that follow one would wait behind it.
-//! - **With a distant store.** Its responses take too long to show that a connection is late. That
-//!   can be true of an overloaded store too, but that store gains most from fuller frames.
+//! - **With a distant store.** Its responses take too long to show that a connection is late.
 
 use std::time::Duration;
 
 use crate::base::Instant;
 
 /// The longest use of one connection, so that one that is a little slower gets only its share.
-/// Traffic is measured in periods of the same length.
+const USE_MAX: Duration = Duration::from_secs(1);
+/// Traffic is measured in periods of this length.
 const PERIOD: Duration = Duration::from_millis(100);
 /// The most traffic of a period for one connection: 5 MB a second.
 const PERIOD_BYTES_MAX: usize = 500_000;
@@ -31,10 +31,12 @@ const SMALL_BYTES_LIMIT: usize = 2 << 10;
 /// The longest time for which a connection stays current without a response. If it has stalled,
 /// the requests of this time wait until it is replaced. Round robin on four connections sends it
 /// as many: a quarter of those of the 250 ms in which it does not count as silent.
-const PATIENCE_MAX: Duration = Duration::from_millis(60);
-/// A store is near if it has ever responded within this time, so that the patience can be twice
-/// its latency.
+const SILENCE_MAX: Duration = Duration::from_millis(60);
+/// A store is near if it has ever responded within this time. Twice its latency is then less than
+/// [`SILENCE_MAX`].
 const NEAR: Duration = Duration::from_millis(30);
+/// The highest latency that counts, so that one long wait for a lock does not dominate the average.
+const LATENCY_MAX: Duration = Duration::from_millis(250);
 /// About the number of frames that determine the usual latency. A slow connection must be left
 /// before it has changed that latency.
 const LATENCY_FRAMES: u32 = 32;
@@ -79,8 +81,8 @@ impl CurrentConnection {
     pub(super) fn on_woken(&mut self, now: Instant, index: usize) {
         if index != self.index || !self.stays(now) {
             self.index = index;
-            self.ends_at = now + PERIOD;
-            self.late_from = now + self.patience();
+            self.ends_at = now + USE_MAX;
+            self.late_from = self.late_after(now, now);
         }
     }
 
@@ -101,12 +103,11 @@ impl CurrentConnection {
     /// Records a frame of responses, of whose requests the last one was sent at `sent_at`. The
     /// others are ignored, since a request may wait in the store for its own reasons.
     pub(super) fn on_frame(&mut self, now: Instant, index: usize, sent_at: Instant) {
-        // The limit keeps one long wait for a lock from dominating the average.
-        let latency = (now - sent_at).min(PATIENCE_MAX);
+        let latency = (now - sent_at).min(LATENCY_MAX);
         self.is_store_near |= latency < NEAR;
         self.usual_latency = (self.usual_latency * (LATENCY_FRAMES - 1) + latency) / LATENCY_FRAMES;
         if index == self.index {
-            self.late_from = self.late_from.max(sent_at + self.patience());
+            self.late_from = self.late_from.max(self.late_after(now, sent_at));
         }
     }
 
@@ -115,8 +116,9 @@ impl CurrentConnection {
         !needs_all && now < self.ends_at && now < self.late_from
     }
 
-    fn patience(&self) -> Duration {
-        (self.usual_latency * 2).min(PATIENCE_MAX)
+    /// The time from which a connection is late, if it has just delivered a request of `sent_at`.
+    fn late_after(&self, now: Instant, sent_at: Instant) -> Instant {
+        (sent_at + self.usual_latency * 2).min(now + SILENCE_MAX)
     }
 }
 
@@ -152,19 +154,22 @@ mod tests {
             // A store that is only overloaded is not distant.
             (200, &[Frame(0, 0, 5), Woken(100)], 159, true),
             (200, &[Frame(0, 0, 5), Woken(100)], 160, false),
+            (200, &[Frame(0, 0, 5), Frame(1, 0, 200)], 259, true),
+            (200, &[Frame(0, 0, 5), Frame(1, 0, 200)], 260, false),
+            (200, &[Frame(0, 0, 5), Frame(1, 0, 400)], 400, false),
             // Only its own responses extend the time, and only from their request on.
             (3, &[Frame(1, 4, 7)], 9, true),
             (3, &[Frame(1, 4, 7)], 10, false),
             (3, &[Frame(0, 4, 7)], 7, false),
             (3, &[Frame(1, 0, 10)], 10, false),
             (3, &[Woken(5)], 6, false),
-            (3, &[Frame(1, 96, 99)], 99, true),
-            (3, &[Frame(1, 96, 99)], 100, false),
+            (3, &[Frame(1, 996, 999)], 999, true),
+            (3, &[Frame(1, 996, 999)], 1000, false),
             // It begins again if it is chosen although it is late.
             (3, &[Woken(50)], 55, true),
-            // A long wait neither shortens nor extends the time.
+            // A long wait does not shorten the time, and extends it only a little.
             (3, &[Frame(1, 89, 92), Frame(1, 0, 92)], 94, true),
-            (3, &[Frame(1, 0, 1000), Woken(1000)], 1010, false),
+            (3, &[Frame(1, 0, 5000), Woken(5000)], 5022, false),
             (3, &[Messages(2000, 250, 0)], 1, true),
             (3, &[Messages(244, 2047, 0)], 1, true),
             (3, &[Messages(245, 2047, 0)], 1, false),

@@ -112,8 +112,8 @@ fn requests_avoid_a_connection_that_is_silent_or_carries_a_large_message() {
 
 #[test]
 fn small_requests_stay_on_a_connection_that_responds() {
-    // The size of a request, and the moves to another connection in 200 requests, or 400 ms.
-    for (bytes, expected) in [(1_000, 4), (3_000, 200)] {
+    // The size of a request, and the moves to another connection in 1,000 requests, or 2 s.
+    for (bytes, expected) in [(1_000, 2), (3_000, 1_000)] {
         let mut mux = mux(MuxConfig::default());
         push(&mut mux, 0..1);
         let links = connect(&mut mux, NOW);
@@ -122,7 +122,7 @@ fn small_requests_stay_on_a_connection_that_responds() {
         }
         respond(&mut mux, NOW, links[0], &[1]);
         let mut used = Vec::new();
-        for step in 1..=300 {
+        for step in 1..=1_100 {
             let now = after(2 * step);
             let part = part(0, bytes);
             let request = Entry {
