@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use crate::base::Instant;
 
-/// The longest use of one connection, so that one that is a little slower gets only its share.
+/// The longest use of one connection, so that one that is a little slower does not keep the traffic.
 const USE_MAX: Duration = Duration::from_secs(1);
 /// Traffic is measured in periods of this length.
 const PERIOD: Duration = Duration::from_millis(100);
@@ -29,16 +29,16 @@ const MESSAGE_BYTES_MIN: usize = 250;
 /// The size from which a message is not small.
 const SMALL_BYTES_LIMIT: usize = 2 << 10;
 /// The longest time for which a connection stays current without a response. If it has stalled,
-/// the requests of this time wait until it is replaced. Round robin on four connections sends it
-/// as many: a quarter of those of the 250 ms in which it does not count as silent.
+/// the requests of this time wait until it is replaced, as do those in flight. Round robin on four
+/// connections sends it as many new ones: a quarter of those of the 250 ms in which it does not
+/// count as silent.
 const SILENCE_MAX: Duration = Duration::from_millis(60);
 /// A store is near if it has ever responded within this time. Twice its latency is then less than
 /// [`SILENCE_MAX`].
 const NEAR: Duration = Duration::from_millis(30);
 /// The highest latency that counts, so that one long wait for a lock does not dominate the average.
 const LATENCY_MAX: Duration = Duration::from_millis(250);
-/// About the number of frames that determine the usual latency. A slow connection must be left
-/// before it has changed that latency.
+/// About the number of frames that determine the usual latency.
 const LATENCY_FRAMES: u32 = 32;
 
 /// The connection that was woken last, and the limits of its use.
@@ -50,6 +50,9 @@ pub(super) struct CurrentConnection {
     late_from: Instant,
     /// A moving average over all connections.
     usual_latency: Duration,
+    /// The lowest usual latency during this use. A queue that grows slowly on the connection raises
+    /// the average too, and would otherwise never make it late.
+    lowest_latency: Duration,
     is_store_near: bool,
     period_end: Instant,
     period_bytes: usize,
@@ -64,6 +67,7 @@ impl CurrentConnection {
             ends_at: Instant::ZERO,
             late_from: Instant::ZERO,
             usual_latency: Duration::ZERO,
+            lowest_latency: Duration::ZERO,
             is_store_near: false,
             period_end: Instant::ZERO,
             period_bytes: 0,
@@ -82,6 +86,7 @@ impl CurrentConnection {
         if index != self.index || !self.stays(now) {
             self.index = index;
             self.ends_at = now + USE_MAX;
+            self.lowest_latency = self.usual_latency;
             self.late_from = self.late_after(now, now);
         }
     }
@@ -106,6 +111,7 @@ impl CurrentConnection {
         let latency = (now - sent_at).min(LATENCY_MAX);
         self.is_store_near |= latency < NEAR;
         self.usual_latency = (self.usual_latency * (LATENCY_FRAMES - 1) + latency) / LATENCY_FRAMES;
+        self.lowest_latency = self.lowest_latency.min(self.usual_latency);
         if index == self.index {
             self.late_from = self.late_from.max(self.late_after(now, sent_at));
         }
@@ -118,7 +124,7 @@ impl CurrentConnection {
 
     /// The time from which a connection is late, if it has just delivered a request of `sent_at`.
     fn late_after(&self, now: Instant, sent_at: Instant) -> Instant {
-        (sent_at + self.usual_latency * 2).min(now + SILENCE_MAX)
+        (sent_at + self.lowest_latency * 2).min(now + SILENCE_MAX)
     }
 }
 
@@ -204,6 +210,23 @@ mod tests {
             let order: Vec<_> = current.order(at(*now_ms), 3).collect();
             let expected = if *stays { [1, 2, 0] } else { [2, 0, 1] };
             assert_eq!(order, expected, "{latency_ms} ms, {events:?}, at {now_ms}");
+        }
+    }
+
+    #[test]
+    fn a_connection_whose_queue_grows_slowly_is_late_at_twice_the_latency() {
+        let mut current = CurrentConnection::new();
+        for _ in 0..500 {
+            current.on_frame(at(10), 0, at(0));
+        }
+        current.on_woken(at(10), 1);
+        // A request is sent each millisecond, and each takes 0.1 ms longer than the one before.
+        for step in 0..200 {
+            let sent_at = at(10 + step);
+            let latency = Duration::from_micros(10_000 + 100 * step);
+            let now = sent_at + latency;
+            current.on_frame(now, 1, sent_at);
+            assert_eq!(current.stays(now), step < 100, "{latency:?}");
         }
     }
 }
