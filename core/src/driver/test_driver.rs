@@ -1,6 +1,7 @@
 //! The driver of the core's unit tests. It completes each action at once, and a sleep advances the
 //! clock. Callers' deadlines pass when a test says so; heartbeats and store lists are never due.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -30,8 +31,8 @@ struct TestDriverState {
     deadlines: Vec<(Instant, Responder)>,
     /// Requests with these names get no response.
     unanswered: Vec<&'static str>,
-    /// Requests with these names fail as unimplemented.
-    unimplemented: Vec<&'static str>,
+    /// Requests with these names fail with this gRPC code and message.
+    rejected: BTreeMap<&'static str, (u32, &'static str)>,
     /// Responders that are never used.
     kept: Vec<Responder>,
     on_spawn: Option<OnSpawn>,
@@ -87,7 +88,12 @@ impl TestDriver {
 
     /// Rejects requests of this name like a server that does not implement them.
     pub(crate) fn leave_unimplemented(&self, label: &'static str) {
-        self.state.lock().unimplemented.push(label);
+        self.reject(label, 12, "unknown method");
+    }
+
+    /// Rejects requests of this name with a gRPC status.
+    pub(crate) fn reject(&self, label: &'static str, code: u32, message: &'static str) {
+        self.state.lock().rejected.insert(label, (code, message));
     }
 
     /// Does something in the middle of the next call of `spawn`, as another thread would.
@@ -129,11 +135,12 @@ impl Driver for TestDriver {
                     state.kept.push(reply);
                     return Ticket::default();
                 }
-                Action::Send(rpc) if state.unimplemented.contains(&rpc.command.label()) => {
+                Action::Send(rpc) if state.rejected.contains_key(rpc.command.label()) => {
+                    let (code, message) = state.rejected[rpc.command.label()];
                     Reply::response(Err(TransportError::Status {
                         address: rpc.to.address().clone(),
-                        code: 12,
-                        message: "unknown method".into(),
+                        code,
+                        message: message.into(),
                     }))
                 }
                 Action::Send(rpc) if matches!(rpc.command, Command::GetClusterInfo(_)) => {

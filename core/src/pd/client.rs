@@ -11,8 +11,8 @@ use super::allocator::{Allocator, AllocatorCache};
 use super::availability::{Availability, RefreshCause};
 use super::confirmation::Confirmation;
 use super::errors::{
-    error_from_header, is_final, is_not_pd, is_unimplemented, not_pd, refusal_message,
-    with_rate_limit_as_status,
+    error_from_header, is_final, is_metadata_refused, is_not_pd, is_unimplemented, not_pd,
+    refusal_message, with_rate_limit_as_status,
 };
 use super::gc_settings::GcSettings;
 use super::leader::LeaderDiscovery;
@@ -271,6 +271,9 @@ impl PdClient {
                 Ok(response)
             }
             Err(error) if is_unimplemented(&error) => Err(self.on_unimplemented(path, leader)),
+            Err(error) if is_metadata_refused(&error) => {
+                Err(unsupported_by_pd(Feature::MetadataKeys, leader))
+            }
             Err(error) => Err(self.on_request_failed(call, &request, error).await),
         }
     }

@@ -66,6 +66,18 @@ pub(super) fn is_unimplemented(error: &Error) -> bool {
     matches!(error, Error::Transport(failure) if failure.error.is_unimplemented())
 }
 
+/// Whether PD does not allow this access to its metadata storage. The text decides, because a proxy
+/// can return the same code, `PERMISSION_DENIED`, for a short time.
+pub(super) fn is_metadata_refused(error: &Error) -> bool {
+    let Error::Transport(failure) = error else {
+        return false;
+    };
+    match &failure.error {
+        TransportError::Status { message, .. } => ServerText::MetadataKeyRefused.is_in(message),
+        _ => false,
+    }
+}
+
 /// PD's message, if PD has refused a request with a gRPC status. A service whose responses have no
 /// header reports a refusal with one of these two codes. Other failures have other codes.
 pub(super) fn refusal_message(error: &Error) -> Option<&Arc<str>> {

@@ -192,6 +192,22 @@ fn an_unimplemented_method_fails_without_a_retry() {
 }
 
 #[test]
+fn a_refused_metadata_key_fails_without_a_retry_but_a_refusal_by_a_proxy_is_retried() {
+    let by_pd = "meta storage access is outside the allowed key prefixes";
+    for (message, is_temporary) in [(by_pd, false), ("RBAC: access denied", true)] {
+        let driver = TestDriver::new(|_| Response::GetMembers(members(7, "http://pd:1")));
+        driver.reject("GetMetadata", 7, message);
+        let pd = pd();
+        let dyn_driver: Arc<dyn Driver> = driver.clone();
+        let io = Io::new(&dyn_driver, "test");
+        let mut call = Call::new(&io, &pd.call_options, 1_000);
+        let error = driver.block_on(pd.metadata(&mut call, "/a")).unwrap_err();
+        assert_eq!(error.is_temporary(), is_temporary, "{error}");
+        assert_eq!(driver.sleeps().is_empty(), !is_temporary, "{error}");
+    }
+}
+
+#[test]
 fn an_invalid_argument_is_a_refusal_but_an_outage_is_not() {
     let status = |code| {
         TransportError::Status {

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures_util::future::{Either, select};
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 
+use super::errors::{is_metadata_refused, is_unimplemented};
 use super::watch::WatchPosition;
 use super::{PdClient, is_final};
 use crate::backoff::budget;
@@ -211,10 +212,13 @@ impl PdClient {
         let path = command.path();
         let method = path.rsplit('/').next().unwrap_or(path);
         let to_error = move |error: TransportError| {
-            if error.is_unimplemented() {
+            let error = error.at(None);
+            if is_unimplemented(&error) {
                 unsupported_by_pd(Feature::PdRequest(method), &leader)
+            } else if is_metadata_refused(&error) {
+                unsupported_by_pd(Feature::MetadataKeys, &leader)
             } else {
-                error.at(None)
+                error
             }
         };
         let rpc = Rpc::new(&endpoint, &command, Instant::FAR_FUTURE);

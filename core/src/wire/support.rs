@@ -221,6 +221,9 @@ pub(crate) fn unsupported(feature: Feature, server: String, version: Option<Arc<
         (None, Feature::PdRequest("WatchGCSafePointV2")) => {
             "PD 8.5; later versions have removed it"
         }
+        (None, Feature::MetadataKeys) => {
+            "PD 8.5; later versions allow only the keys of TiDB's components"
+        }
         (None, _) => "a PD newer than 8.5 (master)",
     };
     Error::Unsupported(Box::new(Unsupported {

@@ -1,6 +1,7 @@
 //! Timestamps, keyspaces, resource groups and metadata.
 
 use futures_util::future::try_join_all;
+use tikv::error::Feature;
 use tikv::stats::Stats;
 use tikv::{Burstable, Error, ResourceGroup, Result};
 use tikv_proto::meta_storagepb::{DeleteRequest, GetRequest, PutRequest};
@@ -109,9 +110,13 @@ async fn a_resource_group_is_stored_and_charged() -> Result<()> {
 async fn metadata_is_stored() -> Result<()> {
     let target = Target::new().await;
     let pd = target.client().await?.pd();
-    let error = pd.send(PutRequest::default()).await.unwrap_err();
-    assert!(error.to_string().contains("key is not provided"), "{error}");
-    let key = "/real/metadata";
+    // `master` checks the prefix of a key first.
+    match pd.send(PutRequest::default()).await.unwrap_err() {
+        Error::Unsupported(error) => assert_eq!(error.feature, Feature::MetadataKeys),
+        error => assert!(error.to_string().contains("key is not provided"), "{error}"),
+    }
+    // `master` allows writes only under this prefix. Log backups use the folder of that name.
+    let key = "/tidb/br-stream-real/metadata";
     pd.send(PutRequest {
         key: key.into(),
         value: "1".into(),

@@ -220,7 +220,8 @@ impl Pd {
     /// Sends any request to PD's leader, and returns the response. The client fills in the header.
     ///
     /// PD keeps a [global configuration](tikv_proto::pdpb::StoreGlobalConfigRequest), and
-    /// [metadata](tikv_proto::meta_storagepb) of any kind, for the processes of a database:
+    /// [metadata](tikv_proto::meta_storagepb) for the processes of a database. PD 8.5 accepts any
+    /// metadata key, as in this example, but `master` only those of TiDB's components:
     ///
     /// ```
     /// # mod tikv { pub use tikv_core::wire as request; }
@@ -249,10 +250,11 @@ impl Pd {
     /// # Errors
     ///
     /// [`Error::Pd`]: PD refused the request. [`Error::InvalidArgument`]: PD would read a name as
-    /// the path of another entry, such as `a/../b`. [`Error::Unsupported`]: PD lacks the method, or
-    /// would ignore `AllocID`'s count or the keyspace of a resource group that is changed. Others:
-    /// PD did not respond in time. Some responses have errors of their own, for instance for each
-    /// loaded item of the global configuration; these do not fail the call.
+    /// the path of another entry, such as `a/../b`. [`Error::Unsupported`]: PD lacks the method,
+    /// does not allow the metadata key, or would ignore `AllocID`'s count or the keyspace of a
+    /// resource group that is changed. Others: PD did not respond in time. Some responses have
+    /// errors of their own, for instance for each loaded item of the global configuration; these
+    /// do not fail the call.
     ///
     /// If a response is lost, or PD's etcd fails briefly, the request is sent again, so PD may
     /// execute it twice.

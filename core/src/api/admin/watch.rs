@@ -90,8 +90,8 @@ impl Pd {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidArgument`] if the range is empty or `from` is below 1. PD did not respond in
-    /// time.
+    /// [`Error::InvalidArgument`] if the range is empty or `from` is below 1.
+    /// [`Error::Unsupported`] if PD does not allow the range. PD did not respond in time.
     ///
     /// # Dropping the future
     ///

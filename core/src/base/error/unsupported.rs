@@ -81,6 +81,9 @@ pub enum Feature {
     PdHttp,
     /// [Change feeds](crate::ChangeFeed).
     ChangeFeed,
+    /// An application's own keys in PD's metadata storage. PD `master` allows only the keys of
+    /// TiDB's components.
+    MetadataKeys,
 }
 
 impl fmt::Display for Feature {
@@ -101,6 +104,7 @@ impl fmt::Display for Feature {
             }
             Feature::PdHttp => "PD's HTTP API",
             Feature::ChangeFeed => "change feeds",
+            Feature::MetadataKeys => "this access to its metadata storage",
             Feature::KeyspaceGc => "garbage collection by keyspace",
             Feature::UnrestrictedBarrierNames => {
                 "barrier names with an empty, `.` or `..` part between slashes"

@@ -26,6 +26,8 @@ pub(crate) enum ServerText {
     EtcdNotReached,
     /// etcd has refused to read a revision that is compacted, or in the future.
     RevisionMissing,
+    /// The message of a gRPC status with which PD `master` refuses a key of its metadata storage.
+    MetadataKeyRefused,
     StoreMissing,
     KeyspaceMissing,
     /// A resource group does not exist, or its keyspace has none at all yet.
@@ -196,6 +198,13 @@ impl ServerText {
             Self::BusyDeadline => TextRule::new(Anywhere, &["deadline is exceeded"]),
             Self::IncompatibleProtocol => TextRule::new(Whole, &[INCOMPATIBLE_PROTOCOL]),
             Self::CommonNameRefused => TextRule::new(Start, &["Common name check fail"]),
+            Self::MetadataKeyRefused => TextRule::new(
+                Start,
+                &[
+                    "meta storage access is outside",
+                    "meta storage can only modify",
+                ],
+            ),
             Self::CommandDeadline => TextRule::new(Anywhere, &["Deadline is exceeded"]),
             Self::InvalidMaxTs => TextRule::new(Anywhere, &["invalid max_ts update"]),
             Self::SnapshotTimeout => TextRule::new(Start, &["timeout after "]),

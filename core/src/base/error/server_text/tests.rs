@@ -59,6 +59,8 @@ const MESSAGES: &[(&[ServerText], &str)] = &[
     (&[CommandDeadline], "Deadline is exceeded"),
     (&[IncompatibleProtocol], "txn_protocol_incompatible"),
     (&[CommonNameRefused], "Common name check fail, reason: x509_common_name from peer is shop, cert_allowed_cn: {\"tidb\"}"),
+    (&[MetadataKeyRefused], "meta storage access is outside the allowed key prefixes"),
+    (&[MetadataKeyRefused], "meta storage can only modify log backup metadata"),
     (&[InvalidMaxTs], "invalid max_ts update: 463963668742144001 exceeds the limit 463963668480000001"),
     (&[SnapshotTimeout], "timeout after 20s"),
     (&[SnapshotTimeoutType], "Error(Txn(Error(Engine(Error(Timeout(19.9s))))))"),
