@@ -270,11 +270,10 @@ impl PdClient {
                     .await?;
                 Ok(response)
             }
-            Err(error) if is_unimplemented(&error) => Err(self.on_unimplemented(path, leader)),
-            Err(error) if is_metadata_refused(&error) => {
-                Err(unsupported_by_pd(Feature::MetadataKeys, leader))
-            }
-            Err(error) => Err(self.on_request_failed(call, &request, error).await),
+            Err(error) => match self.as_unsupported(&error, path, leader) {
+                Some(unsupported) => Err(unsupported),
+                None => Err(self.on_request_failed(call, &request, error).await),
+            },
         }
     }
 
@@ -330,6 +329,20 @@ impl PdClient {
             Err(mismatch @ Error::ClusterIdMismatch { .. }) => mismatch,
             Ok(()) | Err(_) => error,
         }
+    }
+
+    /// The [`Error::Unsupported`] for a status of PD that means that its version can't serve the
+    /// request; `None` for other failures.
+    pub(super) fn as_unsupported(
+        &self,
+        error: &Error,
+        path: &'static str,
+        leader: &Arc<str>,
+    ) -> Option<Error> {
+        if is_unimplemented(error) {
+            return Some(self.on_unimplemented(path, leader));
+        }
+        is_metadata_refused(error).then(|| unsupported_by_pd(Feature::MetadataKeys, leader))
     }
 
     /// Records that the leader lacks the gRPC method at `path`, and returns the error for that.

@@ -14,7 +14,7 @@ const GC_MANAGEMENT_TYPE: &str = "gc_management_type";
 #[derive(Default)]
 pub(super) struct GcSettings {
     has_own_gc: AtomicBool,
-    has_safe_point_key: AtomicBool,
+    may_have_own_gc: AtomicBool,
     /// The highest safe point in PD's metadata that this client has overwritten.
     overwritten: AtomicU64,
 }
@@ -23,8 +23,8 @@ impl GcSettings {
     /// Applies the configuration of the client's keyspace, which can change while it runs.
     pub(super) fn on_keyspace_loaded(&self, meta: &KeyspaceMeta) {
         self.has_own_gc.store(has_own_gc(meta), Ordering::Relaxed);
-        self.has_safe_point_key
-            .store(has_safe_point_key(meta), Ordering::Relaxed);
+        self.may_have_own_gc
+            .store(may_have_own_gc(meta), Ordering::Relaxed);
     }
 
     /// Whether the keyspace is configured to have its own safe points.
@@ -32,9 +32,9 @@ impl GcSettings {
         self.has_own_gc.load(Ordering::Relaxed)
     }
 
-    /// Whether the keyspace's collector may keep a safe point under a metadata key of the keyspace.
-    pub(super) fn has_safe_point_key(&self) -> bool {
-        self.has_safe_point_key.load(Ordering::Relaxed)
+    /// Whether the keyspace has its own safe points for some versions of PD, or for its collector.
+    pub(super) fn may_have_own_gc(&self) -> bool {
+        self.may_have_own_gc.load(Ordering::Relaxed)
     }
 
     /// Records the value that a write of the safe point has replaced.
@@ -56,9 +56,9 @@ pub(super) fn has_own_gc(meta: &KeyspaceMeta) -> bool {
     kind.is_some_and(|kind| kind == "keyspace_level")
 }
 
-/// Collectors also follow an older setting, which PD's server ignores.
+/// Collectors also follow an older setting. PD's server does so only in later builds of `master`.
 /// (PD Go client: `IsKeyspaceUsingKeyspaceLevelGC`)
-fn has_safe_point_key(meta: &KeyspaceMeta) -> bool {
+fn may_have_own_gc(meta: &KeyspaceMeta) -> bool {
     let version = meta.config.get("safe_point_version");
     if meta.config.contains_key(GC_MANAGEMENT_TYPE) {
         has_own_gc(meta)
@@ -92,7 +92,7 @@ mod tests {
                 config: entries.collect(),
                 ..Default::default()
             });
-            let found = (settings.has_own_gc(), settings.has_safe_point_key());
+            let found = (settings.has_own_gc(), settings.may_have_own_gc());
             assert_eq!(found, expected, "{config:?}");
         }
     }

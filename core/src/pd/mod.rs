@@ -23,7 +23,7 @@
 //! | `query_region` | the application's own `QueryRegion`, which is never sent |
 //! | `stores`, `keyspaces`, `metadata`, `resource_groups`, `scatter` | the requests for each of these |
 //! | `http`, `resolved` | the HTTP API; its minimum resolved timestamps |
-//! | `watch`, `watcher` | the positions of watches; their streams |
+//! | `watch`, `config_watch`, `watcher` | the positions of watches; their streams |
 //! | `gc`, `gc_settings` | safe points and barriers; `GcSettings`: those that apply to the client |
 //!
 //! A new request also needs its rows in `wire/command`. Its handler in PD must check that the
@@ -40,6 +40,7 @@ mod breaker;
 #[macro_use]
 mod client;
 mod checked;
+mod config_watch;
 mod confirmation;
 mod confirmation_checks;
 mod discovery;

@@ -13,10 +13,12 @@ use super::{PdClient, is_final, keyspace_id};
 use crate::base::error::server_text::ServerText;
 use crate::base::{Error, Feature, KeyRange, Result, Timestamp, boxed};
 use crate::call::Call;
+use crate::wire::support::unsupported;
 use crate::wire::{Command, EtcdRangeRequest, Response};
 
 /// The most entries that are read to find out whether a range has changed.
 const COMPARED_ENTRIES_MAX: i64 = 10_000;
+const SAFE_POINTS_WATCH: Feature = Feature::PdRequest("WatchGCSafePointV2");
 
 /// A change of an entry in PD's metadata storage or global configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,19 +67,29 @@ pub(crate) trait WatchPosition: Send + 'static {
     ) -> BoxFuture<'a, Result<bool>> {
         boxed(async { Ok(false) })
     }
+
+    /// Changes to another request, after PD has refused the watch as unsupported. Returns whether
+    /// there is one.
+    fn fall_back<'a>(
+        &'a mut self,
+        _: &'a Arc<PdClient>,
+        _: &'a mut Call<'_>,
+    ) -> BoxFuture<'a, Result<bool>> {
+        boxed(async { Ok(false) })
+    }
 }
 
 /// The position of a watch of a range in PD's metadata.
 pub(crate) struct MetadataPosition {
-    range: KeyRange,
+    pub(super) range: KeyRange,
     /// The first revision that has not been returned.
-    next_revision: i64,
+    pub(super) next_revision: i64,
     /// The number of entries before that revision, if it is known.
-    entry_count: Option<i64>,
+    pub(super) entry_count: Option<i64>,
 }
 
 /// The bounds of a range in etcd, where a zero byte stands for no bound.
-fn bounds(range: &KeyRange) -> (Bytes, Bytes) {
+pub(super) fn bounds(range: &KeyRange) -> (Bytes, Bytes) {
     let bound = |key: &[u8]| Bytes::copy_from_slice(if key.is_empty() { &[0] } else { key });
     (bound(range.start()), bound(&range.wire_end()))
 }
@@ -110,10 +122,33 @@ impl WatchPosition for MetadataPosition {
             }
             Some((_, message)) => return Err(Error::pd("WatchMetadata", message)),
         }
+        self.advance_past(response.events)
+    }
 
-        let mut changes = Vec::with_capacity(response.events.len());
+    fn skip_compacted<'a>(
+        &'a mut self,
+        pd: &'a Arc<PdClient>,
+        call: &'a mut Call<'_>,
+    ) -> BoxFuture<'a, Result<bool>> {
+        boxed(async move {
+            if !self.is_comparable() {
+                return Ok(false);
+            }
+            let present = pd.metadata_position(call, self.range.clone(), None).await?;
+            self.skip_to(&present, pd, call).await
+        })
+    }
+}
+
+impl MetadataPosition {
+    /// Moves past the events of a response, and returns those that are after the old position.
+    pub(super) fn advance_past(
+        &mut self,
+        events: Vec<meta_storagepb::Event>,
+    ) -> Result<Vec<MetadataChange>> {
+        let mut changes = Vec::with_capacity(events.len());
         let mut added = 0;
-        for event in response.events {
+        for event in events {
             let is_put = event.r#type() == event::EventType::Put;
             let entry = event.kv.filter(|entry| entry.mod_revision > 0);
             let entry = entry.ok_or_else(|| Error::protocol("a watched change has no revision"))?;
@@ -141,43 +176,42 @@ impl WatchPosition for MetadataPosition {
         Ok(changes)
     }
 
-    /// The range is unchanged if it has as many entries as before, and none of them is newer. A key
-    /// that was created and deleted in between is not detected.
-    fn skip_compacted<'a>(
-        &'a mut self,
-        pd: &'a Arc<PdClient>,
-        call: &'a mut Call<'_>,
-    ) -> BoxFuture<'a, Result<bool>> {
-        boxed(async move {
-            let Some(count) = self
-                .entry_count
-                .filter(|count| *count <= COMPARED_ENTRIES_MAX)
-            else {
-                return Ok(false);
-            };
-            let present = pd.metadata_position(call, self.range.clone(), None).await?;
-            if present.entry_count != Some(count) {
-                return Ok(false);
-            }
+    /// Whether [`skip_to`](Self::skip_to) can find out that the range is unchanged.
+    pub(super) fn is_comparable(&self) -> bool {
+        self.entry_count
+            .is_some_and(|count| count <= COMPARED_ENTRIES_MAX)
+    }
 
-            // PD's own read omits the revisions of the entries. The read from etcd comes after PD's
-            // read, so it covers every revision that is skipped.
-            let (key, range_end) = bounds(&self.range);
-            let read = Command::EtcdRange(EtcdRangeRequest { key, range_end });
-            let entries = match pd.request(call, read).await {
-                Ok(Response::EtcdRange(found)) => found.kvs,
-                Err(error) if error.is_temporary() => return Err(error),
-                Ok(_) | Err(_) => return Ok(false),
-            };
-            let is_unchanged = entries.len() as i64 == count
-                && entries
-                    .iter()
-                    .all(|entry| entry.mod_revision < self.next_revision);
-            if is_unchanged {
-                self.next_revision = self.next_revision.max(present.next_revision);
-            }
-            Ok(is_unchanged)
-        })
+    /// Moves to `present` if the range is unchanged, and returns whether it did. The range is
+    /// unchanged if it has as many entries as before, and none of them is newer. A key that was
+    /// created and deleted in between is not detected.
+    pub(super) async fn skip_to(
+        &mut self,
+        present: &MetadataPosition,
+        pd: &Arc<PdClient>,
+        call: &mut Call<'_>,
+    ) -> Result<bool> {
+        if present.entry_count != self.entry_count {
+            return Ok(false);
+        }
+
+        // PD's own read omits the revisions of the entries. The read from etcd comes after PD's
+        // read, so it covers every revision that is skipped.
+        let (key, range_end) = bounds(&self.range);
+        let read = Command::EtcdRange(EtcdRangeRequest { key, range_end });
+        let entries = match pd.request(call, read).await {
+            Ok(Response::EtcdRange(found)) => found.kvs,
+            Err(error) if error.is_temporary() => return Err(error),
+            Ok(_) | Err(_) => return Ok(false),
+        };
+        let is_unchanged = Some(entries.len() as i64) == self.entry_count
+            && entries
+                .iter()
+                .all(|entry| entry.mod_revision < self.next_revision);
+        if is_unchanged {
+            self.next_revision = self.next_revision.max(present.next_revision);
+        }
+        Ok(is_unchanged)
     }
 }
 
@@ -221,7 +255,7 @@ pub(crate) struct SafePointsPosition(MetadataPosition);
 impl WatchPosition for SafePointsPosition {
     type Change = SafePointChange;
 
-    const ONLY_IN_8_5: Option<Feature> = Some(Feature::PdRequest("WatchGCSafePointV2"));
+    const ONLY_IN_8_5: Option<Feature> = Some(SAFE_POINTS_WATCH);
 
     fn request(&self) -> Command {
         self.0.request()
@@ -262,7 +296,7 @@ fn without_error(response: Response) -> Result<Response> {
     }
 }
 
-fn unexpected(response: &Response) -> Error {
+pub(super) fn unexpected(response: &Response) -> Error {
     Error::protocol(format!("PD sent {} in another watch", response.label()))
 }
 
@@ -275,7 +309,13 @@ impl PdClient {
     ) -> Result<SafePointsPosition> {
         let prefix = format!("/pd/{}/keyspaces/gc_safe_point/", self.cluster_id());
         let position = self.metadata_position(call, KeyRange::prefix(prefix), from);
-        position.await.map(SafePointsPosition)
+        match position.await {
+            // The caller has not asked for these keys, so the error names the watch.
+            Err(Error::Unsupported(refusal)) if refusal.feature == Feature::MetadataKeys => Err(
+                unsupported(SAFE_POINTS_WATCH, refusal.server.to_string(), None),
+            ),
+            position => position.map(SafePointsPosition),
+        }
     }
 
     /// The position of a watch that begins at revision `from`, or with PD's next change.

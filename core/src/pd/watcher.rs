@@ -11,11 +11,10 @@ use bytes::Bytes;
 use futures_util::future::{Either, select};
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 
-use super::errors::{is_metadata_refused, is_unimplemented};
 use super::watch::WatchPosition;
 use super::{PdClient, is_final};
 use crate::backoff::budget;
-use crate::base::{BackoffKind, Error, Feature, Instant, Result, TransportError, Why};
+use crate::base::{BackoffKind, Error, Instant, Result, TransportError, Why};
 use crate::call::{Call, CallOptions, counted};
 use crate::driver::{Driver, Endpoint, Io, Rpc};
 use crate::task::sleep;
@@ -101,6 +100,7 @@ impl<P: WatchPosition> Watcher<P> {
                 Error::Compacted { .. } => {
                     self.position.skip_compacted(&self.pd, &mut call).await?
                 }
+                Error::Unsupported(_) => self.position.fall_back(&self.pd, &mut call).await?,
                 _ => !is_final(&error),
             };
             if !may_resume {
@@ -210,16 +210,10 @@ impl PdClient {
         command.set_header(&self.header(self.cluster_id()));
         let endpoint = Endpoint::pd(leader.clone());
         let path = command.path();
-        let method = path.rsplit('/').next().unwrap_or(path);
+        let pd = self.clone();
         let to_error = move |error: TransportError| {
             let error = error.at(None);
-            if is_unimplemented(&error) {
-                unsupported_by_pd(Feature::PdRequest(method), &leader)
-            } else if is_metadata_refused(&error) {
-                unsupported_by_pd(Feature::MetadataKeys, &leader)
-            } else {
-                error
-            }
+            pd.as_unsupported(&error, path, &leader).unwrap_or(error)
         };
         let rpc = Rpc::new(&endpoint, &command, Instant::FAR_FUTURE);
         let responses = io.open(rpc).await.map_err(&to_error)?;

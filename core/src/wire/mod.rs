@@ -18,10 +18,11 @@ pub(crate) mod support;
 pub mod tso;
 mod wrong_store;
 
+pub(crate) use command::EtcdWatchCreate;
 pub use command::{
-    Command, EtcdRangeRequest, EtcdRangeResponse, FromRegionError, HealthCheckRequest,
-    HealthCheckResponse, PdRequest, RegionResponse, Response, ServingStatus, TikvRequest,
-    encode_request,
+    Command, EtcdRangeRequest, EtcdRangeResponse, EtcdWatchRequest, EtcdWatchResponse,
+    FromRegionError, HealthCheckRequest, HealthCheckResponse, PdRequest, RegionResponse, Response,
+    ServingStatus, TikvRequest, encode_request,
 };
 pub use http::{HttpRequest, HttpResponse};
 pub use tikv_proto as proto;

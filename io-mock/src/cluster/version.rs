@@ -12,6 +12,10 @@ use std::str::FromStr;
 /// A release before 8.5 only exists to test that clients refuse it. It behaves like 8.5.0, except
 /// that PD has no `BatchScanRegions` before 8.2.0. A release after 8.5.7 behaves like 8.5.7.
 ///
+/// `"master"` is the development branch as of August 2026. `"master-2026-12"` adds two later changes
+/// of PD: its metadata storage allows only the keys of TiDB's components, and a keyspace with
+/// `safe_point_version=v2` has its own GC state.
+///
 /// ```
 /// use tikv_mock::ServerVersion;
 ///
@@ -28,11 +32,16 @@ enum Source {
     Release([u32; 3]),
     #[default]
     Master,
+    LaterMaster,
 }
 
 impl ServerVersion {
     /// The development branch, as of August 2026.
     pub const MASTER: Self = ServerVersion(Source::Master);
+
+    /// The development branch, as of December 2026. It refuses requests that `MASTER` accepts, so
+    /// it is a version of its own.
+    pub(crate) const LATER_MASTER: Self = ServerVersion(Source::LaterMaster);
 
     pub(crate) const fn release(major: u32, minor: u32, patch: u32) -> Self {
         ServerVersion(Source::Release([major, minor, patch]))
@@ -42,7 +51,7 @@ impl ServerVersion {
     pub fn reported(self) -> String {
         match self.0 {
             Source::Release(_) => self.to_string(),
-            Source::Master => MASTER_REPORTS.to_owned(),
+            Source::Master | Source::LaterMaster => MASTER_REPORTS.to_owned(),
         }
     }
 
@@ -65,8 +74,10 @@ impl FromStr for ServerVersion {
     type Err = ParseVersionError;
 
     fn from_str(text: &str) -> Result<Self, ParseVersionError> {
-        if text == "master" {
-            return Ok(Self::MASTER);
+        match text {
+            "master" => return Ok(Self::MASTER),
+            LATER_MASTER_NAME => return Ok(Self::LATER_MASTER),
+            _ => {}
         }
         let number = |part: &str| {
             let is_plain = part.bytes().all(|byte| byte.is_ascii_digit());
@@ -95,6 +106,7 @@ impl fmt::Display for ServerVersion {
         match self.0 {
             Source::Release([major, minor, patch]) => write!(f, "{major}.{minor}.{patch}"),
             Source::Master => f.write_str("master"),
+            Source::LaterMaster => f.write_str(LATER_MASTER_NAME),
         }
     }
 }
@@ -149,6 +161,10 @@ pub(crate) enum Feature {
     HiddenNewKeyspaces,
     /// PD: the id of a keyspace is in a `oneof`, so the id 0 is encoded too.
     ExplicitKeyspaceId,
+    /// PD: the metadata storage allows only the keys of TiDB's components.
+    RestrictedMetadata,
+    /// PD: `safe_point_version=v2` gives a keyspace its own GC state.
+    OlderGcSetting,
 
     /// TiKV: pipelined transactions can't deadlock the cache of transaction states.
     SafePipelining,
@@ -203,6 +219,7 @@ impl Feature {
             | Feature::CoprocessorLimits
             | Feature::CommitErrorDetails
             | Feature::MvccWriteDetails => ServerVersion::MASTER,
+            Feature::RestrictedMetadata | Feature::OlderGcSetting => ServerVersion::LATER_MASTER,
         }
     }
 
@@ -233,6 +250,7 @@ impl Feature {
 
 /// The major and minor version of the newest release.
 const NEWEST_LINE: (u32, u32) = (8, 5);
+const LATER_MASTER_NAME: &str = "master-2026-12";
 /// The version that `master` reports.
 pub(crate) const MASTER_REPORTS: &str = "9.0.0-beta.2";
 
@@ -247,6 +265,7 @@ mod tests {
             ("v8.5.0", "8.5.0", "8.5.0"),
             ("7.6.12", "7.6.12", "7.6.12"),
             ("master", "master", "9.0.0-beta.2"),
+            ("master-2026-12", "master-2026-12", "9.0.0-beta.2"),
         ] {
             let version = ServerVersion::of(text);
             assert_eq!(version.to_string(), printed);
@@ -272,7 +291,7 @@ mod tests {
     #[test]
     fn each_feature_begins_with_its_version() {
         use Feature::*;
-        let table: [(&str, &str, &[Feature]); 7] = [
+        let table: [(&str, &str, &[Feature]); 8] = [
             ("8.1.2", "8.2.0", &[BatchScanRegions]),
             (
                 "8.5.1",
@@ -303,12 +322,17 @@ mod tests {
                     MvccWriteDetails,
                 ],
             ),
+            (
+                "master",
+                "master-2026-12",
+                &[RestrictedMetadata, OlderGcSetting],
+            ),
         ];
         for (without, with, features) in table {
             for &feature in features {
                 assert!(!ServerVersion::of(without).has(feature), "{feature:?}");
                 assert!(ServerVersion::of(with).has(feature), "{feature:?}");
-                assert!(ServerVersion::MASTER.has(feature), "{feature:?}");
+                assert!(ServerVersion::LATER_MASTER.has(feature), "{feature:?}");
             }
         }
     }

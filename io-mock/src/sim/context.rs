@@ -341,7 +341,7 @@ impl Sim {
     pub(crate) fn is_pinned_to_master(&self) -> bool {
         let state = self.shared.lock();
         state.faults.upgrade.is_none()
-            && state.oldest_store_version() == crate::ServerVersion::MASTER
+            && state.oldest_store_version() >= crate::ServerVersion::MASTER
     }
 
     /// Makes the [protocol checks](Checker::protocol_checks) fail.

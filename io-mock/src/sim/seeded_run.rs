@@ -38,6 +38,7 @@ pub struct SeededRun {
     keyspaces: Vec<String>,
     versions: StartVersions,
     draws_versions: bool,
+    draws_master: bool,
     upgrades: bool,
     timing: Timing,
     calm: bool,
@@ -63,6 +64,7 @@ impl SeededRun {
             keyspaces: Vec::new(),
             versions: StartVersions::default(),
             draws_versions: false,
+            draws_master: false,
             upgrades: true,
             timing: Timing::default(),
             calm: false,
@@ -138,6 +140,14 @@ impl SeededRun {
         self
     }
 
+    /// As [`draw_versions`](Self::draw_versions), which then also draws `master-2026-12`. That
+    /// version refuses keys that an application's simulation may use.
+    #[cfg(any(test, feature = "workloads"))]
+    pub(crate) fn draw_all_versions(mut self) -> Self {
+        self.draws_master = true;
+        self.draw_versions()
+    }
+
     /// The versions and upgrades that the seed draws, as one line; `None` if it draws none.
     pub fn drawn_versions(&self) -> Option<String> {
         self.draw().map(|drawn| drawn.to_string())
@@ -146,6 +156,9 @@ impl SeededRun {
     fn draw(&self) -> Option<DrawnVersions> {
         let draws = self.draws_versions && self.versions.all.is_none();
         let mut drawn = draws.then(|| DrawnVersions::of(&self.config))?;
+        if self.draws_master {
+            drawn.draw_master(self.config.seed);
+        }
         if !self.upgrades {
             drawn.cancel_upgrade();
         }

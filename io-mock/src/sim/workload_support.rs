@@ -58,6 +58,15 @@ impl Sim {
         self.latency_max() + self.timing().write_max()
     }
 
+    /// The newest version that a member of PD has, or that an upgrade will install.
+    pub(crate) fn newest_pd_version(&self) -> crate::ServerVersion {
+        let state = self.shared.lock();
+        let pd = state.cluster.pd();
+        let members = (0..pd.members().len()).map(|member| pd.member_version(member));
+        let targets = state.faults.upgrade.iter().flat_map(|it| &it.targets);
+        members.chain(targets.copied()).max().unwrap_or_default()
+    }
+
     /// Whether the seed has drawn the versions of the servers.
     pub(crate) fn has_drawn_versions(&self) -> bool {
         self.shared.lock().faults.upgrade.is_some()

@@ -303,5 +303,6 @@ pub(super) fn servers(sim: &Sim) -> Servers {
             let mut members = 0..cluster.pd().members().len();
             members.all(|member| cluster.pd().member_has(member, Feature::GcStates))
         }),
+        may_restrict_metadata: sim.newest_pd_version().has(Feature::RestrictedMetadata),
     }
 }

@@ -32,6 +32,8 @@ pub(super) enum Given {
     CheckedReads,
     /// The watch is that of `watch_gc_safe_points`.
     SafePointWatch,
+    /// The watch is that of `watch_metadata`.
+    MetadataWatch,
     /// A keyspace has keyspace-level GC.
     KeyspaceGc,
     /// The value exceeds `txn.max_entry_bytes`.

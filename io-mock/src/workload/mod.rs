@@ -315,7 +315,7 @@ impl Workload {
                 Simulation::seed(seed).server_version(version),
                 format!(" --server-version {version}"),
             ),
-            None => (Simulation::seed(seed).draw_versions(), String::new()),
+            None => (Simulation::seed(seed).draw_all_versions(), String::new()),
         };
         let replay = format!(
             "cargo run --release -p tikv-tests --bin sim -- --seed {seed} --workload {self}{pinned}{timed}{limits}"

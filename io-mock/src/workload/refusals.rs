@@ -14,6 +14,8 @@ pub(super) struct Servers {
     pub(super) oldest_store: ServerVersion,
     /// Whether all members of PD are `master`.
     pub(super) is_pd_master: bool,
+    /// Whether any member of PD restricts its metadata storage, or may be upgraded to do so.
+    pub(super) may_restrict_metadata: bool,
 }
 
 /// A feature that some servers lack.
@@ -36,11 +38,12 @@ enum Needs {
     Tikv(ServerVersion),
     PdMaster,
     PdBeforeMaster,
+    UnrestrictedMetadata,
     /// No simulated cluster is one.
     NextGeneration,
 }
 
-const FEATURES: [Row; 10] = [
+const FEATURES: [Row; 11] = [
     Row {
         name: "pipelined transactions",
         needs: Needs::Tikv(ServerVersion::release(8, 5, 2)),
@@ -109,8 +112,15 @@ const FEATURES: [Row; 10] = [
         name: "`pd().watch_gc_safe_points`",
         needs: Needs::PdBeforeMaster,
         feature: Feature::PdRequest("WatchGCSafePointV2"),
-        calls: &["Watch::try_next"],
+        calls: &["Pd::watch_gc_safe_points", "Watch::try_next"],
         given: Some(Given::SafePointWatch),
+    },
+    Row {
+        name: "keys other than TiDB's in PD's metadata storage, through `pd().send` and `watch_metadata`",
+        needs: Needs::UnrestrictedMetadata,
+        feature: Feature::MetadataKeys,
+        calls: &["Pd::watch_metadata", "Watch::try_next"],
+        given: Some(Given::MetadataWatch),
     },
     Row {
         name: "GC rounds while a keyspace has [its own safe point](gc.md#keyspaces)",
@@ -145,6 +155,7 @@ impl Needs {
             Needs::Tikv(version) => servers.oldest_store >= version,
             Needs::PdMaster => servers.is_pd_master,
             Needs::PdBeforeMaster => !servers.is_pd_master,
+            Needs::UnrestrictedMetadata => !servers.may_restrict_metadata,
             Needs::NextGeneration => false,
         }
     }
@@ -157,10 +168,10 @@ mod tests {
     #[test]
     fn a_refusal_needs_a_call_with_the_feature_and_a_server_without() {
         use Feature::{
-            CompareAndDelete, KeyspaceGc, PipelinedTransactions as Pipelining,
+            CompareAndDelete, KeyspaceGc, MetadataKeys, PipelinedTransactions as Pipelining,
             ReadCommitTimestamps as CommitTs, SharedLocks as Sharing,
         };
-        use Given::{Nothing, Pipelined, SafePointWatch, SharedLocks};
+        use Given::{MetadataWatch, Nothing, Pipelined, SafePointWatch, SharedLocks};
         let watch = Feature::PdRequest("WatchGCSafePointV2");
         #[rustfmt::skip]
         let table = [
@@ -183,6 +194,9 @@ mod tests {
             ("Watch", "try_next", SafePointWatch, watch, "master", true),
             ("Watch", "try_next", SafePointWatch, watch, "8.5.7", false),
             ("Watch", "try_next", Nothing, watch, "master", false),
+            ("Pd", "watch_metadata", MetadataWatch, MetadataKeys, "master-2026-12", true),
+            ("Pd", "watch_metadata", MetadataWatch, MetadataKeys, "master", false),
+            ("Watch", "try_next", Nothing, MetadataKeys, "master-2026-12", false),
             ("Gc", "run", Given::KeyspaceGc, KeyspaceGc, "master", true),
             ("Gc", "run", Nothing, KeyspaceGc, "master", false),
         ];
@@ -190,7 +204,8 @@ mod tests {
             let call = Called::new((receiver, name), given);
             let servers = Servers {
                 oldest_store: version.parse().unwrap(),
-                is_pd_master: version == "master",
+                is_pd_master: version.starts_with("master"),
+                may_restrict_metadata: version == "master-2026-12",
             };
             let found = is_documented(call, feature, servers);
             assert_eq!(found, expected, "{call:?}, {feature:?}, {version}");
@@ -215,6 +230,7 @@ mod tests {
             Needs::Tikv(version) => format!("TiKV {version}"),
             Needs::PdMaster => "PD `master`".to_owned(),
             Needs::PdBeforeMaster => "PD 8.5, not `master`".to_owned(),
+            Needs::UnrestrictedMetadata => "PD 8.5, or `master` before November 2026".to_owned(),
             Needs::NextGeneration => "a next-generation cluster".to_owned(),
         };
         assert_eq!(in_book, FEATURES.map(|row| (row.name, text(row.needs))));

@@ -3,7 +3,7 @@
 //! | variable | meaning |
 //! |---|---|
 //! | `TEST_PD_ADDRS` | `host:port`, several separated by commas. Without it, each test serves a `tikv-mock` cluster |
-//! | `SERVER_VERSION` | the version of that `tikv-mock` cluster, such as `8.5.0`; default `master` |
+//! | `SERVER_VERSION` | the version of that `tikv-mock` cluster, such as `8.5.0`; default `master-2026-12` |
 //! | `KEYSPACE` | the keyspace, in a cluster with API v2 |
 //! | `DISPOSABLE_CLUSTER` | `1` lets tests advance the GC safe point and the external timestamp of that cluster. Otherwise they serve their own. `--include-ignored` adds GC rounds, of 100 s each |
 //! | `TRANSFERS` | how many transfers each caller of `transfers` attempts |
@@ -53,7 +53,7 @@ fn variable(name: &str) -> Option<String> {
 }
 
 fn mock_version() -> String {
-    variable("SERVER_VERSION").unwrap_or_else(|| "master".to_owned())
+    variable("SERVER_VERSION").unwrap_or_else(|| "master-2026-12".to_owned())
 }
 
 /// The cluster under test.

@@ -5,6 +5,7 @@ use tikv::error::Feature;
 use tikv::stats::Stats;
 use tikv::{Burstable, Error, ResourceGroup, Result};
 use tikv_proto::meta_storagepb::{DeleteRequest, GetRequest, PutRequest};
+use tikv_proto::pdpb::{EventType, GlobalConfigItem, StoreGlobalConfigRequest};
 
 use crate::{Prefix, Target, write};
 
@@ -172,19 +173,55 @@ async fn the_http_api_responds() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn watches_return_changes() -> Result<()> {
+async fn the_global_configuration_is_watched() -> Result<()> {
     let target = Target::new().await;
     let client = target.client().await?;
     let (pd, now) = (client.pd(), client.current_timestamp().await?);
-    let key = format!("/global/config/real/{}", now.as_u64());
-    let mut of_config = pd.watch_global_config(&key, None).await?;
+    let name = format!("real/{}", now.as_u64());
+    let key = format!("/global/config/{name}");
+    let store = |kind: EventType| {
+        let item = GlobalConfigItem {
+            name: name.clone(),
+            payload: "1".into(),
+            kind: kind.into(),
+            ..Default::default()
+        };
+        pd.send(StoreGlobalConfigRequest {
+            changes: vec![item],
+            ..Default::default()
+        })
+    };
+    let mut watch = pd.watch_global_config(&key, None).await?;
+    store(EventType::Put).await?;
+    let created = watch.try_next().await?.unwrap().remove(0);
+    assert_eq!(created.key, key);
+    assert_eq!(created.value, Some("1".into()));
+
+    store(EventType::Delete).await?;
+    let resumed = pd.watch_global_config(&key, Some(created.revision + 1));
+    for mut watch in [watch, resumed.await?] {
+        let deleted = watch.try_next().await?.unwrap().remove(0);
+        assert_eq!((deleted.previous, deleted.value), (Some("1".into()), None));
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn metadata_and_keyspaces_are_watched() -> Result<()> {
+    let target = Target::new().await;
+    let client = target.client().await?;
+    let (pd, now) = (client.pd(), client.current_timestamp().await?);
+    // `master` allows writes only under this prefix.
+    let key = format!("/tidb/br-stream-real/{}", now.as_u64());
+    let range = tikv::KeyRange::prefix(key.clone());
+    let mut watch = pd.watch_metadata(range.clone(), None).await?;
     let put = PutRequest {
         key: key.clone().into(),
         value: "1".into(),
         ..Default::default()
     };
     pd.send(put).await?;
-    let created = of_config.try_next().await?.unwrap().remove(0);
+    let created = watch.try_next().await?.unwrap().remove(0);
     assert_eq!(created.key, key);
     assert_eq!(created.value, Some("1".into()));
 
@@ -193,8 +230,8 @@ async fn watches_return_changes() -> Result<()> {
         ..Default::default()
     };
     pd.send(delete).await?;
-    let (range, after) = (tikv::KeyRange::prefix(key), Some(created.revision + 1));
-    for mut watch in [of_config, pd.watch_metadata(range, after).await?] {
+    let resumed = pd.watch_metadata(range, Some(created.revision + 1));
+    for mut watch in [watch, resumed.await?] {
         let deleted = watch.try_next().await?.unwrap().remove(0);
         assert_eq!((deleted.previous, deleted.value), (Some("1".into()), None));
     }

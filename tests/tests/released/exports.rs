@@ -269,9 +269,9 @@ mod of_tikv_core {
 
     mod wire {
         use tikv_core::wire::{
-            Command, EtcdRangeRequest, EtcdRangeResponse, FromRegionError, HealthCheckRequest,
-            HealthCheckResponse, HttpRequest, HttpResponse, PdRequest, RegionResponse, Response,
-            ServingStatus, TikvRequest, encode_request, proto,
+            Command, EtcdRangeRequest, EtcdRangeResponse, EtcdWatchRequest, EtcdWatchResponse,
+            FromRegionError, HealthCheckRequest, HealthCheckResponse, HttpRequest, HttpResponse,
+            PdRequest, RegionResponse, Response, ServingStatus, TikvRequest, encode_request, proto,
         };
     }
 

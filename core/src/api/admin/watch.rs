@@ -5,9 +5,8 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 
 use futures_core::Stream;
-use futures_util::future::{BoxFuture, Either, select};
+use futures_util::future::{Either, select};
 use futures_util::stream::{self, BoxStream, StreamExt};
-use tikv_proto::pdpb::LoadGlobalConfigRequest;
 
 use super::pd::{KeyspaceInfo, Pd};
 use crate::base::{Error, KeyRange, Mutex, Result, boxed};
@@ -101,17 +100,30 @@ impl Pd {
         range: impl Into<KeyRange>,
         from: Option<i64>,
     ) -> Result<Watch<MetadataChange>> {
-        self.watch_range(range.into(), from, None).await
+        let range = range.into();
+        let watch = counted!(self.handle, LABEL, LOCATE_MS, |call| {
+            // A range that ends at `\0` has only the empty key, which etcd does not allow.
+            if range.is_empty() || range.end().is_some_and(|end| **end == [0]) {
+                return Err(Error::invalid_argument("the range to watch is empty"));
+            }
+            let pd = &self.handle.cluster.pd;
+            let from = check_revision(from)?;
+            Ok(self.watch(pd.metadata_position(call, range, from).await?, Some))
+        });
+        boxed(watch).await
     }
 
     /// Watches the items of the global configuration whose names begin with `path`; an empty one
     /// means `/global/config/` (client-go: `WatchGlobalConfig`). `from` is as for
     /// [`watch_metadata`](Self::watch_metadata).
     ///
+    /// A PD that restricts its metadata storage can't count the items of an earlier revision. There,
+    /// a watch that begins in the past can't [continue after a compaction](Watch#errors).
+    ///
     /// # Errors
     ///
-    /// [`Error::Pd`] if PD does not allow the path. Others as for
-    /// [`watch_metadata`](Self::watch_metadata).
+    /// [`Error::Pd`] if PD does not allow the path. [`Error::InvalidArgument`] if `from` is below 1.
+    /// PD did not respond in time.
     ///
     /// # Dropping the future
     ///
@@ -126,14 +138,12 @@ impl Pd {
         } else {
             path
         };
-        let request = LoadGlobalConfigRequest {
-            config_path: path.into(),
-            ..Default::default()
-        };
-        // The items are entries of the metadata storage. PD's `WatchGlobalConfig` omits the
-        // revision of each change, without which a watch can't resume exactly.
-        let range = KeyRange::prefix(path.to_owned());
-        self.watch_range(range, from, Some(request)).await
+        let watch = counted!(self.handle, LABEL, LOCATE_MS, |call| {
+            let pd = &self.handle.cluster.pd;
+            let from = check_revision(from)?;
+            Ok(self.watch(pd.config_position(call, path, from).await?, Some))
+        });
+        boxed(watch).await
     }
 
     /// Watches the keyspaces (client-go: `WatchKeyspaces`). It begins with all of them, and then
@@ -149,7 +159,8 @@ impl Pd {
     /// Watches the GC safe points of the keyspaces that have their own (client-go:
     /// `WatchGCSafePointV2`). `from` is as for [`watch_metadata`](Self::watch_metadata).
     ///
-    /// Only PD 8.5 has this watch. On later versions, it ends with [`Error::Unsupported`].
+    /// Only PD 8.5 has this watch. On later versions, the call fails or the watch ends with
+    /// [`Error::Unsupported`].
     ///
     /// # Errors
     ///
@@ -165,27 +176,6 @@ impl Pd {
             Ok(self.watch(pd.safe_points_position(call, from).await?, Some))
         });
         boxed(watch).await
-    }
-
-    /// Begins a watch of metadata. With `load`, PD first checks a path of the configuration.
-    fn watch_range(
-        &self,
-        range: KeyRange,
-        from: Option<i64>,
-        load: Option<LoadGlobalConfigRequest>,
-    ) -> BoxFuture<'_, Result<Watch<MetadataChange>>> {
-        boxed(counted!(self.handle, LABEL, LOCATE_MS, |call| {
-            // A range that ends at `\0` has only the empty key, which etcd does not allow.
-            if range.is_empty() || range.end().is_some_and(|end| **end == [0]) {
-                return Err(Error::invalid_argument("the range to watch is empty"));
-            }
-            let pd = &self.handle.cluster.pd;
-            let from = check_revision(from)?;
-            if let Some(load) = load {
-                pd.send_checked(call, load.into()).await?;
-            }
-            Ok(self.watch(pd.metadata_position(call, range, from).await?, Some))
-        }))
     }
 
     /// Creates the stream of the changes after `position`, without those that `convert` rejects.

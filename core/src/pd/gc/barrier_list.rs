@@ -73,7 +73,9 @@ impl PdClient {
                 Err(Error::Unsupported(_)) => return self.services_at(call, leader, now).await,
                 response => response?,
             };
-            let scoped = response.gc_state.into_iter();
+            // A second state that is not the keyspace's own is the first one again.
+            let states = response.gc_state.into_iter();
+            let scoped = states.filter(|state| index == 0 || state.is_keyspace_level_gc);
             for barrier in scoped.flat_map(|state| state.gc_barriers) {
                 barriers.push(BarrierInfo::new(
                     barrier.barrier_id,

@@ -103,7 +103,7 @@ impl PdClient {
     pub(crate) async fn plan_gc_round(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Vec<u32>> {
         let is_next_gen = call.config().next_gen;
         if let Some(keyspace) = self.keyspace.get() {
-            let has_own_gc = self.gc_settings.has_own_gc();
+            let has_own_gc = self.gc_settings.may_have_own_gc();
             let checked = round::check_in_keyspace(&keyspace.name, has_own_gc, is_next_gen);
             return checked.map(|()| Vec::new());
         }
@@ -256,7 +256,7 @@ impl PdClient {
         // PD may have been upgraded meanwhile, and then treats the service safe point as a barrier
         // of the cluster. A keyspace with its own state also needs a barrier in that state, so such
         // a keyspace always uses `set_gc_barrier`.
-        if self.lacks_gc_state() && !self.gc_settings.has_own_gc() {
+        if self.lacks_gc_state() && !self.gc_settings.may_have_own_gc() {
             let id = &self.barrier_id(name);
             let ttl = whole_seconds(ttl);
             let lowest = retry_on_leader!(self, call, |leader| self
@@ -356,9 +356,10 @@ impl PdClient {
     }
 
     /// The states that apply to the client's keys. Only next-generation stores exempt a keyspace
-    /// with its own state from the cluster's.
+    /// with its own state from the cluster's. If PD gives the keyspace no state, both scopes name the
+    /// cluster's.
     fn scopes(&self) -> impl Iterator<Item = Option<pdpb::KeyspaceScope>> + use<> {
-        let has_both = self.gc_settings.has_own_gc() && !self.call_options.config.next_gen;
+        let has_both = self.gc_settings.may_have_own_gc() && self.is_in_shared_keyspace();
         let cluster = has_both.then(|| scope(NULL_KEYSPACE));
         cluster.into_iter().chain([self.own_scope()])
     }

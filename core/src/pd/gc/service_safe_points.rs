@@ -25,13 +25,14 @@ use futures_util::future::join3;
 use tikv_proto::{meta_storagepb, pdpb};
 
 use super::state::{Advanced, GcAdvance, GcState};
-use crate::base::{Error, Feature, Result, Timestamp};
+use crate::base::grpc_code::UNAVAILABLE;
+use crate::base::{Error, Feature, Result, Timestamp, TransportError};
 use crate::call::Call;
 use crate::pd::PdClient;
 use crate::pd::path_names::is_clean_path;
 use crate::plant;
 use crate::wire::support::unsupported_by_pd;
-use crate::wire::{Command, EtcdRangeRequest, Response};
+use crate::wire::{Command, EtcdRangeRequest, PdRequest, Response};
 
 const SAFE_POINT_KEY: &str = "/tidb/store/gcworker/saved_safe_point";
 /// The range of keys in which each TiDB server keeps the start of its oldest transaction.
@@ -69,7 +70,7 @@ impl ServiceSafePoints<'_> {
 
     /// The safe point that a collector of the client's keyspace has saved; zero without one.
     async fn keyspace_safe_point(&self, call: &mut Call<'_>) -> Result<Timestamp> {
-        if !self.pd.gc_settings.has_safe_point_key() {
+        if !self.pd.gc_settings.may_have_own_gc() {
             return Ok(Timestamp::ZERO);
         }
         let Some(id) = self.pd.codec().keyspace() else {
@@ -249,7 +250,7 @@ impl ServiceSafePoints<'_> {
                 prev_kv: true,
                 ..Default::default()
             };
-            let response = self.pd.call_member(call, self.member, request).await?;
+            let response = self.call_metadata(call, request).await?;
             before = before.max(parse_safe_point(SAFE_POINT_KEY, response.prev_kv.as_ref())?);
             self.pd.gc_settings.on_overwritten(before);
             if before <= written {
@@ -286,7 +287,28 @@ impl ServiceSafePoints<'_> {
             range_end,
             ..Default::default()
         };
-        Ok(self.pd.call_member(call, self.member, request).await?.kvs)
+        Ok(self.call_metadata(call, request).await?.kvs)
+    }
+
+    /// Sends a request to the metadata storage. Only a PD with the newer methods refuses these keys,
+    /// so the member has then been upgraded. The error makes the caller retry with those methods.
+    async fn call_metadata<M: PdRequest>(
+        &self,
+        call: &mut Call<'_>,
+        request: M,
+    ) -> Result<M::Response> {
+        match self.pd.call_member(call, self.member, request).await {
+            Err(Error::Unsupported(refusal)) if refusal.feature == Feature::MetadataKeys => {
+                self.pd.support.reset();
+                let upgraded = TransportError::Status {
+                    address: self.member.clone(),
+                    code: UNAVAILABLE,
+                    message: "PD has been upgraded, and needs other requests for GC".into(),
+                };
+                Err(upgraded.at(None))
+            }
+            response => response,
+        }
     }
 }
 

@@ -4,6 +4,8 @@
 //! advances the safe point, and while it stands still, none does. So the worker of a round writes
 //! the time into PD's metadata, and the others run none until that is an interval old.
 //!
+//! A PD that restricts its metadata storage gets the claim as an item of its global configuration.
+//!
 //! The claim only saves work. Concurrent rounds are safe, so a worker that can't reach the claim
 //! runs its round anyway. A worker whose rounds fail writes no claim for an hour, since the fault
 //! may be its own, and another worker may succeed. For the same reason, a slow round does not renew
@@ -18,7 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Collector;
-use crate::base::{Result, Timestamp};
+use crate::base::{Error, Result, Timestamp};
 use crate::call::counted;
 
 /// The interval between rounds.
@@ -61,10 +63,10 @@ impl RoundClaim {
         if is_read_only {
             return true;
         }
-        // Other workers may have read the same value. Only the first of them replaces that one.
+        // Other workers may have read the same value. Only one of them finds no rival.
         let is_lost = write(gc, &key, now)
             .await
-            .is_ok_and(|replaced| !self.is_free(replaced, now));
+            .is_ok_and(|rival| !self.is_free(rival, now));
         if !is_lost {
             self.own = now;
         }
@@ -85,11 +87,16 @@ pub(super) fn is_due(earlier: Timestamp, later: Timestamp) -> bool {
     Duration::from_millis(lag_ms) >= INTERVAL - TOLERANCE
 }
 
-fn full_key(gc: &Collector, key: &'static str) -> Bytes {
+fn full_key(gc: &Collector, key: &'static str) -> String {
     match gc.handle.cluster.pd.codec().keyspace() {
-        Some(id) => format!("{key}/{id}").into(),
-        None => key.into(),
+        Some(id) => format!("{key}/{id}"),
+        None => key.to_owned(),
     }
+}
+
+/// The name of a claim in the global configuration.
+fn item_name(key: &str) -> &str {
+    key.trim_start_matches('/')
 }
 
 /// Zero for a missing or unreadable value.
@@ -100,20 +107,36 @@ fn parse(value: &[u8]) -> Timestamp {
     number.unwrap_or(0).into()
 }
 
-async fn read(gc: &Collector, key: &Bytes) -> Result<Timestamp> {
+async fn read(gc: &Collector, key: &str) -> Result<Timestamp> {
     counted!(gc.handle, "gc_claim", TSO_MS, |call| {
-        let value = gc.handle.cluster.pd.metadata(call, key.clone()).await?;
+        let pd = &gc.handle.cluster.pd;
+        let value = match pd.metadata(call, key.to_owned()).await {
+            Err(Error::Unsupported(_)) => pd.config_item(call, item_name(key)).await?,
+            value => value?,
+        };
         Ok(parse(&value))
     })
     .await
 }
 
-/// Returns the value that was replaced.
-async fn write(gc: &Collector, key: &Bytes, claimed_at: Timestamp) -> Result<Timestamp> {
+/// Returns the value of a worker that may have written the claim at the same time.
+///
+/// In the metadata storage, that is the value which was replaced, so the first writer wins. The
+/// global configuration does not return that one. There it is the value after the write, so the
+/// last writer wins, and with it any writer that has finished before the next one writes.
+async fn write(gc: &Collector, key: &str, claimed_at: Timestamp) -> Result<Timestamp> {
     counted!(gc.handle, "gc_claim", TSO_MS, |call| {
-        let value = claimed_at.as_u64().to_string().into();
+        let value = Bytes::from(claimed_at.as_u64().to_string());
         let pd = &gc.handle.cluster.pd;
-        Ok(parse(&pd.replace_metadata(call, key.clone(), value).await?))
+        let replaced = pd.replace_metadata(call, key.to_owned().into(), value.clone());
+        let rival = match replaced.await {
+            Err(Error::Unsupported(_)) => {
+                pd.store_config_item(call, item_name(key), value).await?;
+                pd.config_item(call, item_name(key)).await?
+            }
+            replaced => replaced?,
+        };
+        Ok(parse(&rival))
     })
     .await
 }

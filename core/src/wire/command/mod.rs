@@ -25,7 +25,10 @@ pub(crate) use self::decoding::Decoding;
 pub(crate) use self::encoding::RequestEncoder;
 pub use self::encoding::encode_request;
 pub use self::health::{HealthCheckRequest, HealthCheckResponse, ServingStatus};
-pub use self::pd::{EtcdRangeRequest, EtcdRangeResponse, PdRequest};
+pub(crate) use self::pd::EtcdWatchCreate;
+pub use self::pd::{
+    EtcdRangeRequest, EtcdRangeResponse, EtcdWatchRequest, EtcdWatchResponse, PdRequest,
+};
 use self::pd::{RequestHeader, header_error};
 pub(crate) use self::properties::{Hazard, RequestKind, WhenOverdue, has_shared_lock};
 pub(crate) use self::rows::EncodedRows;
@@ -494,6 +497,8 @@ catalogue! {
         GetStoreSafeTs: "/tikvpb.Tikv/GetStoreSafeTS", kvrpcpb::StoreSafeTsRequest, kvrpcpb::StoreSafeTsResponse;
         HealthCheck: "/grpc.health.v1.Health/Check", HealthCheckRequest, HealthCheckResponse;
         EtcdRange: "/etcdserverpb.KV/Range", EtcdRangeRequest, EtcdRangeResponse;
+        // A bidirectional stream, used for one request and streamed responses.
+        EtcdWatch: "/etcdserverpb.Watch/Watch", EtcdWatchRequest, EtcdWatchResponse;
     }
 }
 

@@ -45,6 +45,42 @@ pub struct EtcdRangeResponse {
     pub kvs: Vec<meta_storagepb::KeyValue>,
 }
 
+/// A watch of a range in the etcd inside PD. A driver only encodes it.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct EtcdWatchRequest {
+    #[prost(message, optional, tag = "1")]
+    pub(crate) create: Option<EtcdWatchCreate>,
+}
+
+/// The range and the start of a watch. (etcd: `WatchCreateRequest`)
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct EtcdWatchCreate {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(crate) key: Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(crate) range_end: Bytes,
+    #[prost(int64, tag = "3")]
+    pub(crate) start_revision: i64,
+    #[prost(bool, tag = "6")]
+    pub(crate) prev_kv: bool,
+}
+
+/// A response to an [`EtcdWatchRequest`]. A driver only decodes it.
+#[derive(Clone, PartialEq, Message)]
+pub struct EtcdWatchResponse {
+    /// Whether etcd has ended the watch. The stream stays open.
+    #[prost(bool, tag = "4")]
+    pub(crate) canceled: bool,
+    /// The oldest revision that etcd has, if the watch needs an older one; otherwise 0.
+    #[prost(int64, tag = "5")]
+    pub(crate) compact_revision: i64,
+    #[prost(string, tag = "6")]
+    pub(crate) cancel_reason: String,
+    /// The events of PD's metadata storage have the same encoding as etcd's.
+    #[prost(message, repeated, tag = "11")]
+    pub(crate) events: Vec<meta_storagepb::Event>,
+}
+
 /// The header of a request to one of PD's services.
 pub(super) trait RequestHeader {
     fn of(header: &pdpb::RequestHeader) -> Self;

@@ -2,8 +2,8 @@
 //! transaction safe point, and list PD's members.
 //!
 //! Keys and revisions are those of the [metadata storage](super::meta_storage). Every member
-//! responds, also one that does not lead. Deliberately absent: transactions, leases, compaction and
-//! reads of old revisions.
+//! responds, also one that does not lead. Deliberately absent: transactions, leases, requests for a
+//! compaction, and reads of old revisions.
 
 use bytes::Bytes;
 use prost::{Message, Oneof};
@@ -112,6 +112,8 @@ pub(crate) struct WatchCreate {
     pub(crate) range_end: Bytes,
     #[prost(int64, tag = "3")]
     pub(crate) start_revision: i64,
+    #[prost(bool, tag = "6")]
+    pub(crate) prev_kv: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -130,6 +132,8 @@ pub(crate) struct WatchResponse {
     pub(crate) created: bool,
     #[prost(bool, tag = "4")]
     pub(crate) canceled: bool,
+    #[prost(int64, tag = "5")]
+    pub(crate) compact_revision: i64,
     #[prost(message, repeated, tag = "11")]
     pub(crate) events: Vec<Event>,
 }
@@ -140,6 +144,9 @@ pub(crate) struct Watcher {
     range: Range,
     /// The first revision whose changes have not been sent.
     next: i64,
+    wants_previous: bool,
+    /// Whether the watch has ended, because its next revision was compacted.
+    is_canceled: bool,
 }
 
 impl Pd {
@@ -216,24 +223,45 @@ impl Pd {
     }
 
     /// Starts a watch. A start revision of 0 means changes from now on.
-    pub(crate) fn etcd_watch(&mut self, request: WatchCreate) -> Watcher {
-        self.publish_safe_points();
+    pub(crate) fn etcd_watch(&self, request: WatchCreate) -> Watcher {
         Watcher {
             range: range(request.key, request.range_end),
             next: match request.start_revision {
                 ..=0 => self.meta.revision() + 1,
                 given => given,
             },
+            wants_previous: request.prev_kv,
+            is_canceled: false,
         }
     }
 
-    /// The changes that a watch has not sent yet.
-    pub(crate) fn etcd_events(&self, watcher: &mut Watcher) -> Vec<Event> {
+    /// The response with the changes that a watch has not sent yet; `None` if there are none.
+    pub(crate) fn etcd_changes(
+        &self,
+        member: usize,
+        watcher: &mut Watcher,
+    ) -> Option<WatchResponse> {
+        if watcher.is_canceled {
+            return None;
+        }
+        let mut response = WatchResponse {
+            header: self.etcd_header(member),
+            ..WatchResponse::default()
+        };
+        if watcher.next <= self.meta.compacted() {
+            watcher.is_canceled = true;
+            response.canceled = true;
+            response.compact_revision = self.meta.compacted();
+            return Some(response);
+        }
         let events = self.meta.since(&watcher.range, watcher.next);
-        let events = events.cloned().collect();
+        response.events = events.cloned().collect();
+        for event in &mut response.events {
+            event.prev_kv.take_if(|_| !watcher.wants_previous);
+        }
         // A watch may start at a future revision.
         watcher.next = watcher.next.max(self.meta.revision() + 1);
-        events
+        (!response.events.is_empty()).then_some(response)
     }
 
     pub(crate) fn etcd_header(&self, member: usize) -> Option<Header> {

@@ -52,7 +52,7 @@ impl Pd {
     ) -> Result<LoadGlobalConfigResponse, GrpcError> {
         let path = path(&request.config_path)?;
         let items = if request.names.is_empty() {
-            let all = Range::prefix(path.as_bytes());
+            let all = items_under(&request.config_path);
             let found = self.meta.within(&all);
             found
                 .map(|kv| GlobalConfigItem {
@@ -99,7 +99,7 @@ impl Pd {
         request: &WatchGlobalConfigRequest,
         from: i64,
     ) -> Result<(Option<WatchGlobalConfigResponse>, i64), GrpcError> {
-        let path = path(&request.config_path)?;
+        path(&request.config_path)?;
         let next = self.meta.revision() + 1;
         if from == 0 {
             return Ok((None, next));
@@ -118,7 +118,7 @@ impl Pd {
                 next,
             ));
         }
-        let range = Range::prefix(path.as_bytes());
+        let range = items_under(&request.config_path);
         let changes: Vec<_> = self.meta.since(&range, from).map(change).collect();
         let told = (!changes.is_empty()).then(|| WatchGlobalConfigResponse {
             changes,
@@ -148,6 +148,12 @@ fn change(event: &Event) -> GlobalConfigItem {
         kind: kind.into(),
         ..GlobalConfigItem::default()
     }
+}
+
+/// The items of an allowed path. PD adds no slash to it, so it can end inside a name.
+fn items_under(path: &str) -> Range {
+    let is_default = DEFAULT_PATH.starts_with(path);
+    Range::prefix(if is_default { DEFAULT_PATH } else { path }.as_bytes())
 }
 
 /// The path of a request, with a trailing slash.

@@ -89,12 +89,6 @@ pub(crate) fn id_of(meta: &KeyspaceMeta) -> u32 {
     }
 }
 
-pub(super) fn is_keyspace_level_gc(meta: &KeyspaceMeta) -> bool {
-    meta.config
-        .get("gc_management_type")
-        .is_some_and(|kind| kind == "keyspace_level")
-}
-
 pub(super) fn is_enabled(meta: &KeyspaceMeta) -> bool {
     meta.state() == KeyspaceState::Enabled
 }

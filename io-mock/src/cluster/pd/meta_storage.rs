@@ -212,6 +212,7 @@ impl Pd {
     /// Reads entries.
     pub fn meta_get(&self, member: usize, request: GetRequest) -> Result<GetResponse, GrpcError> {
         self.check_leader(member)?;
+        self.check_meta_read(member, &request.key, &request.range_end)?;
         let range = Range {
             start: request.key,
             end: request.range_end,
@@ -252,6 +253,7 @@ impl Pd {
         request: PutRequest,
     ) -> Result<PutResponse, GrpcError> {
         self.check_leader(member)?;
+        self.check_meta_write(member, &request.key)?;
         if request.key.is_empty() {
             return Ok(PutResponse {
                 header: self.meta_error("etcdserver: key is not provided"),
@@ -281,6 +283,7 @@ impl Pd {
         request: DeleteRequest,
     ) -> Result<DeleteResponse, GrpcError> {
         self.check_leader(member)?;
+        self.check_meta_write(member, &request.key)?;
         let range = Range {
             start: request.key,
             end: Bytes::new(),
@@ -307,6 +310,7 @@ impl Pd {
         from: i64,
     ) -> Result<(Option<WatchResponse>, i64), GrpcError> {
         self.check_leader(member)?;
+        self.check_meta_read(member, &request.key, &request.range_end)?;
         Ok(self.meta_changes(request, from))
     }
 

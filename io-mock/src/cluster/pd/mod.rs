@@ -15,6 +15,7 @@ mod gc;
 mod global_config;
 pub mod keyspaces;
 mod members;
+mod meta_access;
 mod meta_storage;
 mod rate_limit;
 mod region_heartbeat;

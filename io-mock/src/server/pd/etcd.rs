@@ -69,6 +69,7 @@ fn watch(server: PdServer, requests: Streaming<Bytes>) -> ResponseStream {
     let stream = WatchStream {
         server,
         requests,
+        has_requests: true,
         changes,
         watchers: BTreeMap::new(),
         next_id: 0,
@@ -83,6 +84,8 @@ fn watch(server: PdServer, requests: Streaming<Bytes>) -> ResponseStream {
 struct WatchStream {
     server: PdServer,
     requests: Streaming<Bytes>,
+    /// As in etcd, the watches continue after the client's last request.
+    has_requests: bool,
     changes: watch::Receiver<()>,
     watchers: BTreeMap<i64, Watcher>,
     next_id: i64,
@@ -90,7 +93,7 @@ struct WatchStream {
 }
 
 impl WatchStream {
-    /// The next message, until the client ends the stream.
+    /// The next message, until the client cancels the call.
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             if let Some(message) = self.ready.pop_front() {
@@ -98,12 +101,12 @@ impl WatchStream {
             }
             tokio::select! {
                 biased;
-                request = self.requests.message() => match request? {
+                request = self.requests.message(), if self.has_requests => match request? {
                     Some(request) => {
                         self.server.faults.wait_until_allowed().await;
                         self.handle(WatchRequest::decode(request).map_err(grpc::unreadable)?);
                     }
-                    None => return Ok(None),
+                    None => self.has_requests = false,
                 },
                 changed = self.changes.changed() => match changed {
                     Ok(()) => {
@@ -122,7 +125,10 @@ impl WatchStream {
                 let id = self.next_id;
                 self.next_id += 1;
                 let state = &self.server.state;
-                let watcher = state.with(|cluster, _| cluster.pd_mut().etcd_watch(create));
+                let watcher = state.with(|cluster, _| {
+                    cluster.pd_mut().publish_safe_points();
+                    cluster.pd().etcd_watch(create)
+                });
                 self.watchers.insert(id, watcher);
                 let created = WatchResponse {
                     created: true,
@@ -158,13 +164,10 @@ impl WatchStream {
         let (watchers, ready) = (&mut self.watchers, &mut self.ready);
         state.with(|cluster, _| {
             for (&watch_id, watcher) in watchers {
-                let events = cluster.pd().etcd_events(watcher);
-                if !events.is_empty() {
+                if let Some(changes) = cluster.pd().etcd_changes(member, watcher) {
                     ready.push_back(WatchResponse {
-                        header: cluster.pd().etcd_header(member),
                         watch_id,
-                        events,
-                        ..WatchResponse::default()
+                        ..changes
                     });
                 }
             }

@@ -85,7 +85,12 @@ async fn watches(admin: &mut Admin) -> Result<()> {
     let waiter = admin.caller_of_steps();
     let path = format!("/global/config/{}.{}/", admin.number, admin.round);
     let range = KeyRange::prefix(path.clone());
-    let of_metadata = call!(caller, pd.watch_metadata(range, None)).await?;
+    // A `Caller` accepts a refusal only where it is documented.
+    let refusable = admin.caller().given(Given::MetadataWatch);
+    let of_metadata = match call!(refusable, pd.watch_metadata(range, None)).await {
+        Err(Error::Unsupported(_)) => None,
+        watch => Some((watch?, Given::MetadataWatch)),
+    };
     let of_config = call!(caller, pd.watch_global_config(&path, None)).await?;
     let item = GlobalConfigItem {
         name: "item".into(),
@@ -97,11 +102,14 @@ async fn watches(admin: &mut Admin) -> Result<()> {
         config_path: path.clone(),
     };
     call!(caller, pd.send(request)).await?;
-    for mut watch in [of_metadata, of_config] {
-        // `None` if the client was closed.
-        let changes = call!(waiter, watch.try_next())
-            .await?
-            .ok_or(Error::Closed)?;
+    for (mut watch, given) in of_metadata.into_iter().chain([(of_config, Given::Nothing)]) {
+        let waiter = admin.caller_of_steps().given(given);
+        let changes = match call!(waiter, watch.try_next()).await {
+            // PD was upgraded meanwhile.
+            Err(Error::Unsupported(_)) if given == Given::MetadataWatch => continue,
+            // `None` if the client was closed.
+            changes => changes?.ok_or(Error::Closed)?,
+        };
         let first = changes
             .into_iter()
             .next()
@@ -124,7 +132,11 @@ async fn watches(admin: &mut Admin) -> Result<()> {
         return Ok(());
     }
     let waiter = waiter.given(Given::SafePointWatch);
-    let mut watch = call!(caller, pd.watch_gc_safe_points(None)).await?;
+    let caller = caller.given(Given::SafePointWatch);
+    let mut watch = match call!(caller, pd.watch_gc_safe_points(None)).await {
+        Err(Error::Unsupported(_)) => return Ok(()),
+        watch => watch?,
+    };
     match call!(waiter, watch.try_next()).await {
         Err(Error::Unsupported(_)) => {}
         ended => admin.expect("`watch_gc_safe_points`", ended?, None),

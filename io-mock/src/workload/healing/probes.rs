@@ -302,7 +302,8 @@ impl Run<'_> {
                 text((keyspaces.len(), keyspaces.last()))
             }
             Probe::Metadata => {
-                let key = Bytes::from(format!("/{}", self.name));
+                // Every version of PD allows this prefix.
+                let key = Bytes::from(format!("/tidb/br-stream/{}", self.name));
                 let put = meta_storagepb::PutRequest {
                     key: key.clone(),
                     value: self.value.clone(),

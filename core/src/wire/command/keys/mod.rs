@@ -156,6 +156,7 @@ fn visit_request(command: &mut Command, v: &mut impl Visitor) {
         | Command::EstablishMppConnection(_)
         | Command::HealthCheck(_)
         | Command::EtcdRange(_)
+        | Command::EtcdWatch(_)
         | Command::FindGroupByKeyspaceId(_) => {}
         // The module `feed` encodes the bounds in this request.
         Command::ChangeData(_) => {}
@@ -261,6 +262,7 @@ fn visit_response(response: &mut Response, v: &mut impl Visitor) {
         | Response::GetStoreSafeTs(_)
         | Response::HealthCheck(_)
         | Response::EtcdRange(_)
+        | Response::EtcdWatch(_)
         | Response::FindGroupByKeyspaceId(_) => {}
         // `feed` filters the rows, which can be of other keyspaces.
         Response::ChangeData(_) => {}

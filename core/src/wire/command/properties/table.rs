@@ -421,6 +421,7 @@ properties! {
         AddResourceGroup { by: Leader, any_cluster: true, reads_etcd: false, streamed: false }
         ModifyResourceGroup { by: Leader, any_cluster: true, reads_etcd: false, streamed: false }
         EtcdRange { by: AnyMember, any_cluster: false, reads_etcd: true, streamed: false }
+        EtcdWatch { by: Leader, any_cluster: true, reads_etcd: false, streamed: true }
     }
 }
 

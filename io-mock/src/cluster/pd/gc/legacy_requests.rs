@@ -15,7 +15,7 @@ use tikv_proto::pdpb::{
 use super::{Barrier, GC_WORKER, NULL_KEYSPACE};
 use crate::cluster::error::{GrpcCode, GrpcError};
 use crate::cluster::pd::Pd;
-use crate::cluster::pd::keyspaces::{is_enabled, is_keyspace_level_gc};
+use crate::cluster::pd::keyspaces::is_enabled;
 use crate::cluster::version::Feature;
 
 /// The service whose barrier applies to all keyspaces.
@@ -239,7 +239,7 @@ impl Pd {
         self.check(member, request.header.as_ref())?;
         let gc_safe_points = self
             .keyspaces()
-            .filter(|(_, meta)| is_enabled(meta) && is_keyspace_level_gc(meta))
+            .filter(|(_, meta)| is_enabled(meta) && self.is_keyspace_level_gc(meta))
             .map(|(id, _)| GcSafePointV2 {
                 keyspace: Some(gc_safe_point_v2::Keyspace::KeyspaceId(id)),
                 gc_safe_point: self.gc.of(id).map_or(0, |state| state.gc_safe_point),

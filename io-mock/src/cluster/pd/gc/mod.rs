@@ -21,11 +21,12 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use tikv_proto::keyspacepb::KeyspaceMeta;
 use tikv_proto::pdpb::{KeyspaceScope, keyspace_scope};
 
 use self::etcd_keys::SafePointCopies;
 use super::Pd;
-use super::keyspaces::{ID_MAX, is_keyspace_level_gc};
+use super::keyspaces::ID_MAX;
 use crate::cluster::version::Feature;
 
 /// The id of the null keyspace.
@@ -263,11 +264,22 @@ impl Pd {
         }
     }
 
+    /// Whether a keyspace has its own GC state. The version of the leader decides, or without one
+    /// that of the first member. (PD: `EffectiveGCManagementType`)
+    fn is_keyspace_level_gc(&self, meta: &KeyspaceMeta) -> bool {
+        if let Some(kind) = meta.config.get("gc_management_type") {
+            return kind == "keyspace_level";
+        }
+        let version = meta.config.get("safe_point_version");
+        let member = self.leader().unwrap_or(0);
+        version.is_some_and(|it| it == "v2") && self.member_has(member, Feature::OlderGcSetting)
+    }
+
     /// The GC safe points of all keyspaces with their own GC.
     pub fn keyspace_level_safe_points(&self) -> BTreeMap<u32, u64> {
         let own = self
             .keyspaces()
-            .filter(|(_, meta)| is_keyspace_level_gc(meta));
+            .filter(|(_, meta)| self.is_keyspace_level_gc(meta));
         own.map(|(id, _)| (id, self.gc.of(id).map_or(0, |state| state.gc_safe_point)))
             .collect()
     }
@@ -295,7 +307,7 @@ impl Pd {
         let meta = self
             .keyspace(id)
             .ok_or_else(|| "[PD:keyspace:ErrKeyspaceNotFound]keyspace does not exist".to_owned())?;
-        match is_keyspace_level_gc(meta) {
+        match self.is_keyspace_level_gc(meta) {
             true => Ok(id),
             false if to_advance => Err(format!(
                 "[PD:gc:ErrGCOnInvalidKeyspace]trying to manage GC in keyspace {id} where keyspace \

@@ -13,7 +13,7 @@ use tikv_proto::pdpb::{
 use super::{Barrier, GC_WORKER, GcState, NULL_KEYSPACE};
 use crate::cluster::error::GrpcError;
 use crate::cluster::pd::Pd;
-use crate::cluster::pd::keyspaces::{is_enabled, is_keyspace_level_gc};
+use crate::cluster::pd::keyspaces::is_enabled;
 
 impl Pd {
     /// Returns the GC state of a keyspace.
@@ -58,7 +58,7 @@ impl Pd {
         let with_barriers = !request.exclude_gc_barriers;
         let mut gc_states = vec![self.gc_state_info(now_ms, NULL_KEYSPACE, with_barriers)];
         for (id, meta) in self.keyspaces().filter(|(_, meta)| is_enabled(meta)) {
-            gc_states.push(if is_keyspace_level_gc(meta) {
+            gc_states.push(if self.is_keyspace_level_gc(meta) {
                 self.gc_state_info(now_ms, id, with_barriers)
             } else {
                 tikv_proto::pdpb::GcState {

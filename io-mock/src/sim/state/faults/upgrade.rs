@@ -69,6 +69,23 @@ impl DrawnVersions {
         }
     }
 
+    /// Replaces `master` by its later version, for half of the seeds.
+    pub(crate) fn draw_master(&mut self, seed: u64) {
+        if SimRng::stream(seed, "later master").bool() {
+            return;
+        }
+        let all = [
+            &mut self.stores,
+            &mut self.members,
+            &mut self.upgrade.targets,
+        ];
+        for version in all.into_iter().flatten() {
+            if *version == ServerVersion::MASTER {
+                *version = ServerVersion::LATER_MASTER;
+            }
+        }
+    }
+
     /// Keeps each server on the version that it starts with.
     pub(crate) fn cancel_upgrade(&mut self) {
         self.upgrade.targets.clear();

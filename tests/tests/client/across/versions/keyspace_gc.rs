@@ -7,7 +7,7 @@ use tikv_proto::keyspacepb::KeyspaceState;
 use tikv_proto::meta_storagepb::PutRequest;
 
 use super::gc::{SAVED, safe_points};
-use super::{MINUTE, SECOND, put, refusal};
+use super::{LATER_MASTER, MINUTE, SECOND, put, refusal};
 use crate::{calm, client_with};
 
 /// Creates the keyspace `own`. Returns its id and a client in it.
@@ -70,6 +70,37 @@ fn reads_and_barriers_of_the_keyspace_also_use_the_safe_point_of_the_cluster() {
         assert!(another_collector().await? > kept.as_u64());
         Ok(())
     });
+}
+
+/// Only the later `master` gives such a keyspace a state of its own.
+#[test]
+fn a_keyspace_with_the_older_setting_follows_the_rounds_of_the_cluster() {
+    for (version, states) in [(LATER_MASTER, 2), ("master", 1), ("8.5.7", 1)] {
+        let run = calm(&[]).server_version(version).keyspace("shop");
+        run.run(async |sim| {
+            let config = [("safe_point_version".to_owned(), "v2".to_owned())];
+            sim.with_cluster(|cluster, now| cluster.create_keyspace(now, "own", config.into()))
+                .expect("the name is valid");
+            let own = sim.cluster().in_keyspace("own").client().await?;
+            let (old, kept) = (put(&own, "old").await?, put(&own, "kept").await?);
+            let _barrier = own.gc().barrier("b", kept, 10 * MINUTE).await?;
+            put(&own, "new").await?;
+
+            sim.sleep(2 * MINUTE).await;
+            client_with(&sim, |_| ()).await?.gc().run(MINUTE).await?;
+            assert_eq!(own.gc().safe_point().await?, kept.previous(), "{version}");
+            assert_eq!(own.snapshot_at(kept).get("k").await?, Some("kept".into()));
+            let read = own.snapshot_at(old).get("k").await;
+            assert!(
+                matches!(read, Err(Error::SnapshotTooOld { .. })),
+                "{read:?}"
+            );
+            assert_eq!(own.gc().status().await?.barriers.len(), states, "{version}");
+            // The stores would ignore the keyspace's own safe point.
+            refusal(own.gc().run(MINUTE).await, Feature::KeyspaceGc);
+            Ok(())
+        });
+    }
 }
 
 #[test]

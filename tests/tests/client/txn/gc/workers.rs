@@ -39,7 +39,7 @@ fn collected(sim: &Sim) -> Timestamp {
 
 #[test]
 fn one_worker_runs_each_round_behind_a_barrier_of_any_speed() {
-    for version in ["8.5.7", "master"] {
+    for version in ["8.5.7", "master", "master-2026-12"] {
         for step_ms in [100, 10_000, 300_000] {
             let run = calm(&[]).server_version(version);
             run.run(async |sim| {
@@ -65,6 +65,24 @@ fn one_worker_runs_each_round_behind_a_barrier_of_any_speed() {
                 Ok(())
             });
         }
+    }
+}
+
+#[test]
+fn one_of_the_workers_that_start_together_runs_the_round() {
+    for version in ["8.5.7", "master", "master-2026-12"] {
+        calm(&[]).server_version(version).run(async |sim| {
+            let mut clients = Vec::new();
+            for _ in 0..WORKERS {
+                clients.push(sim.client().await?);
+            }
+            sim.sleep(20 * MINUTE).await;
+            let requests = Requests::record(&sim);
+            let _workers = Vec::from_iter(clients.iter().map(|it| it.gc().worker(MINUTE)));
+            sim.sleep(5 * MINUTE).await;
+            assert_eq!(requests.count("ScanLock"), 1, "{version}");
+            Ok(())
+        });
     }
 }
 
