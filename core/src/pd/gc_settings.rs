@@ -58,7 +58,7 @@ pub(super) fn has_own_gc(meta: &KeyspaceMeta) -> bool {
 
 /// Collectors also follow an older setting. PD's server does so only in later builds of `master`.
 /// (PD Go client: `IsKeyspaceUsingKeyspaceLevelGC`)
-fn may_have_own_gc(meta: &KeyspaceMeta) -> bool {
+pub(super) fn may_have_own_gc(meta: &KeyspaceMeta) -> bool {
     let version = meta.config.get("safe_point_version");
     if meta.config.contains_key(GC_MANAGEMENT_TYPE) {
         has_own_gc(meta)

@@ -1,5 +1,5 @@
-//! Looks up the keyspace of a client, and those with their own garbage collection. (client-go:
-//! `GetKeyspaceMeta`, `GetKeyspaceID`)
+//! Looks up the keyspace of a client, and lists all. (client-go: `GetKeyspaceMeta`,
+//! `GetKeyspaceID`)
 
 use std::sync::Arc;
 
@@ -8,7 +8,6 @@ use tikv_proto::keyspacepb::{
     get_all_keyspaces_request, keyspace_meta,
 };
 
-use super::gc_settings::has_own_gc;
 use super::path_names::check_keyspace_name;
 use super::{KeyspaceFound, PdClient, is_final};
 use crate::base::error::IN_STATE;
@@ -103,16 +102,6 @@ impl PdClient {
             Err(error) if ServerText::KeyspaceMissing.is_in_error(&error) => Ok(None),
             Err(error) => Err(error),
         }
-    }
-
-    /// The keyspaces whose garbage collection is not that of the cluster, in the order of their
-    /// ids.
-    pub(super) async fn keyspaces_with_own_gc(
-        self: &Arc<Self>,
-        call: &mut Call<'_>,
-    ) -> Result<Vec<KeyspaceMeta>> {
-        let all = self.keyspaces(call).await?;
-        Ok(all.into_iter().filter(has_own_gc).collect())
     }
 
     /// All keyspaces, in the order of their ids.

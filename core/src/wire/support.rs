@@ -222,7 +222,7 @@ pub(crate) fn unsupported(feature: Feature, server: String, version: Option<Arc<
             "PD 8.5; later versions have removed it"
         }
         (None, Feature::MetadataKeys) => {
-            "PD 8.5; later versions allow only the keys of TiDB's components"
+            "PD 8.5; later versions allow only a few prefixes, for their own use and for log backups"
         }
         (None, _) => "a PD newer than 8.5 (master)",
     };

@@ -55,9 +55,9 @@ struct Args {
     /// milliseconds, like TiKV's `resolved-ts.advance-ts-interval`. 0 disables it.
     #[arg(long, value_name = "MS", default_value_t = 20_000)]
     resolved_ts_interval_ms: u64,
-    /// The version of TiKV and PD to simulate: a release such as 8.5.7, or master. Calls that it
-    /// lacks return UNIMPLEMENTED, and fields that it lacks are ignored. PD's HTTP API and its
-    /// SafePointV2 calls always behave as on master.
+    /// The version of TiKV and PD to simulate: a release such as 8.5.7, master, or master-2026-12.
+    /// Calls that it lacks return UNIMPLEMENTED, and fields that it lacks are ignored. PD's HTTP API
+    /// and its SafePointV2 calls always behave as on master.
     #[arg(long, value_name = "VERSION", default_value_t)]
     server_version: ServerVersion,
 }

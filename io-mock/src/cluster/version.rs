@@ -13,7 +13,7 @@ use std::str::FromStr;
 /// that PD has no `BatchScanRegions` before 8.2.0. A release after 8.5.7 behaves like 8.5.7.
 ///
 /// `"master"` is the development branch as of August 2026. `"master-2026-12"` adds two later changes
-/// of PD: its metadata storage allows only the keys of TiDB's components, and a keyspace with
+/// of PD: its metadata storage allows only a few prefixes, and a keyspace with
 /// `safe_point_version=v2` has its own GC state.
 ///
 /// ```
@@ -161,10 +161,10 @@ pub(crate) enum Feature {
     HiddenNewKeyspaces,
     /// PD: the id of a keyspace is in a `oneof`, so the id 0 is encoded too.
     ExplicitKeyspaceId,
-    /// PD: the metadata storage allows only the keys of TiDB's components.
+    /// PD: the metadata storage allows only a few prefixes.
     RestrictedMetadata,
     /// PD: `safe_point_version=v2` gives a keyspace its own GC state.
-    OlderGcSetting,
+    SafePointVersionV2,
 
     /// TiKV: pipelined transactions can't deadlock the cache of transaction states.
     SafePipelining,
@@ -219,7 +219,9 @@ impl Feature {
             | Feature::CoprocessorLimits
             | Feature::CommitErrorDetails
             | Feature::MvccWriteDetails => ServerVersion::MASTER,
-            Feature::RestrictedMetadata | Feature::OlderGcSetting => ServerVersion::LATER_MASTER,
+            Feature::RestrictedMetadata | Feature::SafePointVersionV2 => {
+                ServerVersion::LATER_MASTER
+            }
         }
     }
 
@@ -325,7 +327,7 @@ mod tests {
             (
                 "master",
                 "master-2026-12",
-                &[RestrictedMetadata, OlderGcSetting],
+                &[RestrictedMetadata, SafePointVersionV2],
             ),
         ];
         for (without, with, features) in table {

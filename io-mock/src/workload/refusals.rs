@@ -116,14 +116,14 @@ const FEATURES: [Row; 11] = [
         given: Some(Given::SafePointWatch),
     },
     Row {
-        name: "keys other than TiDB's in PD's metadata storage, through `pd().send` and `watch_metadata`",
+        name: "an application's own keys in PD's metadata storage, through `pd().send` and `watch_metadata`",
         needs: Needs::UnrestrictedMetadata,
         feature: Feature::MetadataKeys,
         calls: &["Pd::watch_metadata", "Watch::try_next"],
         given: Some(Given::MetadataWatch),
     },
     Row {
-        name: "GC rounds while a keyspace has [its own safe point](gc.md#keyspaces)",
+        name: "GC rounds while a keyspace has [`keyspace_level` GC](gc.md#keyspaces)",
         needs: Needs::NextGeneration,
         feature: Feature::KeyspaceGc,
         calls: &["Gc::run"],

@@ -221,7 +221,8 @@ impl Pd {
     ///
     /// PD keeps a [global configuration](tikv_proto::pdpb::StoreGlobalConfigRequest), and
     /// [metadata](tikv_proto::meta_storagepb) for the processes of a database. PD 8.5 accepts any
-    /// metadata key, as in this example, but `master` only those of TiDB's components:
+    /// metadata key, as in this example, but `master` only
+    /// [a few prefixes](crate::error::Feature::MetadataKeys):
     ///
     /// ```
     /// # mod tikv { pub use tikv_core::wire as request; }

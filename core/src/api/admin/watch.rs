@@ -26,8 +26,7 @@ const LABEL: &str = "watch";
 ///
 /// ```
 /// # async fn example(client: tikv_core::TransactionClient) -> tikv_core::Result<()> {
-/// # use tikv_core::KeyRange;
-/// let mut nodes = client.pd().watch_metadata(KeyRange::prefix("/shop/nodes/"), None).await?;
+/// let mut nodes = client.pd().watch_global_config("/global/config/nodes/", None).await?;
 /// while let Some(changes) = nodes.try_next().await? {
 ///     for change in changes {
 ///         println!("{:?} is {:?}", change.key, change.value);
@@ -47,7 +46,8 @@ const LABEL: &str = "watch";
 /// A watch of metadata, configuration or safe points then continues if its range has at most 10,000
 /// entries, and none has changed. **If a key was both created and deleted while the watch had no
 /// connection, and PD has compacted those changes too, the watch misses the key.** In all other
-/// cases, it ends with `Compacted`.
+/// cases, it ends with `Compacted`. So does a watch of the configuration that has begun at an earlier
+/// revision, on a PD that [restricts its metadata storage](crate::error::Feature::MetadataKeys).
 #[must_use = "a watch does nothing unless it is polled"]
 pub struct Watch<T>(Mutex<BoxStream<'static, Result<Vec<T>>>>);
 
@@ -117,8 +117,8 @@ impl Pd {
     /// means `/global/config/` (client-go: `WatchGlobalConfig`). `from` is as for
     /// [`watch_metadata`](Self::watch_metadata).
     ///
-    /// A PD that restricts its metadata storage can't count the items of an earlier revision. There,
-    /// a watch that begins in the past can't [continue after a compaction](Watch#errors).
+    /// If PD [restricts its metadata storage](crate::error::Feature::MetadataKeys), the watch uses
+    /// the API of the etcd inside PD, at the same address.
     ///
     /// # Errors
     ///

@@ -57,7 +57,7 @@ const DESTROY_TIMEOUT: Duration = Duration::from_secs(300);
 /// # }
 /// ```
 ///
-/// All [keyspaces](crate::Keyspace) share the safe point of the cluster. Clients in a keyspace can
+/// The safe point of the cluster applies to all [keyspaces](crate::Keyspace). Clients in one can
 /// set barriers, but rounds need a client without a keyspace, or [`GcRun::all_keyspaces`]. Only
 /// next-generation clusters ([`next_gen`](crate::ProtocolConfig::next_gen)) can collect a keyspace
 /// by its own safe point. On other clusters, do not create a keyspace with

@@ -81,8 +81,9 @@ pub enum Feature {
     PdHttp,
     /// [Change feeds](crate::ChangeFeed).
     ChangeFeed,
-    /// An application's own keys in PD's metadata storage. PD `master` allows only the keys of
-    /// TiDB's components.
+    /// An application's own keys in PD's metadata storage. Since November 2026, PD `master` allows
+    /// writes only under `/tidb/br-stream`. It allows reads and watches also under `/ms/` and
+    /// `resource_group/`, and of its region labels.
     MetadataKeys,
 }
 

@@ -73,7 +73,7 @@ impl PdClient {
                 Err(Error::Unsupported(_)) => return self.services_at(call, leader, now).await,
                 response => response?,
             };
-            // A second state that is not the keyspace's own is the first one again.
+            // PD returns the cluster's state for a keyspace that has none. It is listed once.
             let states = response.gc_state.into_iter();
             let scoped = states.filter(|state| index == 0 || state.is_keyspace_level_gc);
             for barrier in scoped.flat_map(|state| state.gc_barriers) {

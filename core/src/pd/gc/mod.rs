@@ -20,12 +20,14 @@ mod state;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tikv_proto::keyspacepb::KeyspaceMeta;
 use tikv_proto::pdpb;
 
 pub use self::barrier_list::BarrierInfo;
 use self::service_safe_points::{GC_WORKER, ServiceSafePoints};
 pub(crate) use self::state::{Advanced, GcAdvance, GcState};
-use super::PdClient;
+use super::gc_settings::{has_own_gc, may_have_own_gc};
+use super::{PdClient, keyspace_id};
 use crate::backoff::budget;
 use crate::base::error::server_text::ServerText;
 use crate::base::{Error, Feature, Result, Timestamp, Why};
@@ -103,8 +105,8 @@ impl PdClient {
     pub(crate) async fn plan_gc_round(self: &Arc<Self>, call: &mut Call<'_>) -> Result<Vec<u32>> {
         let is_next_gen = call.config().next_gen;
         if let Some(keyspace) = self.keyspace.get() {
-            let has_own_gc = self.gc_settings.may_have_own_gc();
-            let checked = round::check_in_keyspace(&keyspace.name, has_own_gc, is_next_gen);
+            let may_have_own_gc = self.gc_settings.may_have_own_gc();
+            let checked = round::check_in_keyspace(&keyspace.name, may_have_own_gc, is_next_gen);
             return checked.map(|()| Vec::new());
         }
         let mut separate = self.keyspaces_with_own_gc(call).await?;
@@ -117,6 +119,40 @@ impl PdClient {
             }
         }
         round::excluded_keyspaces(&separate, is_next_gen)
+    }
+
+    /// The keyspaces whose garbage collection is not that of the cluster, in the order of their
+    /// ids. On classic stores, a keyspace with only the older setting is not among them: earlier
+    /// releases run rounds beside it, and its clients use the cluster's state too.
+    async fn keyspaces_with_own_gc(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+    ) -> Result<Vec<KeyspaceMeta>> {
+        let mut separate = Vec::new();
+        for meta in self.keyspaces(call).await? {
+            let depends_on_pd = call.config().next_gen && may_have_own_gc(&meta);
+            if has_own_gc(&meta) || (depends_on_pd && self.has_own_state(call, &meta).await?) {
+                separate.push(meta);
+            }
+        }
+        Ok(separate)
+    }
+
+    /// Whether this version of PD gives the keyspace its own state.
+    async fn has_own_state(
+        self: &Arc<Self>,
+        call: &mut Call<'_>,
+        meta: &KeyspaceMeta,
+    ) -> Result<bool> {
+        let request = pdpb::GetGcStateRequest {
+            keyspace_scope: keyspace_id(meta).and_then(scope),
+            exclude_gc_barriers: true,
+            ..Default::default()
+        };
+        match self.request(call, request).await {
+            Err(Error::Unsupported(_)) => Ok(false),
+            response => Ok(response?.gc_state.is_some_and(|it| it.is_keyspace_level_gc)),
+        }
     }
 
     /// Makes snapshots below `target` invalid, or below the lowest barrier if that is lower.
@@ -359,7 +395,7 @@ impl PdClient {
     /// with its own state from the cluster's. If PD gives the keyspace no state, both scopes name the
     /// cluster's.
     fn scopes(&self) -> impl Iterator<Item = Option<pdpb::KeyspaceScope>> + use<> {
-        let has_both = self.gc_settings.may_have_own_gc() && self.is_in_shared_keyspace();
+        let has_both = self.gc_settings.may_have_own_gc() && !self.call_options.config.next_gen;
         let cluster = has_both.then(|| scope(NULL_KEYSPACE));
         cluster.into_iter().chain([self.own_scope()])
     }

@@ -12,8 +12,12 @@ use crate::wire::support::unsupported;
 
 /// Checks a round in a keyspace. PD itself refuses one in a keyspace that shares the cluster's
 /// state.
-pub(super) fn check_in_keyspace(name: &str, has_own_gc: bool, is_next_gen: bool) -> Result<()> {
-    if has_own_gc && !is_next_gen {
+pub(super) fn check_in_keyspace(
+    name: &str,
+    may_have_own_gc: bool,
+    is_next_gen: bool,
+) -> Result<()> {
+    if may_have_own_gc && !is_next_gen {
         Err(refusal(name))
     } else {
         Ok(())

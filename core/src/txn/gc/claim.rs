@@ -63,7 +63,7 @@ impl RoundClaim {
         if is_read_only {
             return true;
         }
-        // Other workers may have read the same value. Only one of them finds no rival.
+        // Other workers may have read the same value. `write` decides between them.
         let is_lost = write(gc, &key, now)
             .await
             .is_ok_and(|rival| !self.is_free(rival, now));
@@ -122,8 +122,8 @@ async fn read(gc: &Collector, key: &str) -> Result<Timestamp> {
 /// Returns the value of a worker that may have written the claim at the same time.
 ///
 /// In the metadata storage, that is the value which was replaced, so the first writer wins. The
-/// global configuration does not return that one. There it is the value after the write, so the
-/// last writer wins, and with it any writer that has finished before the next one writes.
+/// global configuration does not return that one. There the value is read after the write, so two
+/// workers can both win. That only repeats work.
 async fn write(gc: &Collector, key: &str, claimed_at: Timestamp) -> Result<Timestamp> {
     counted!(gc.handle, "gc_claim", TSO_MS, |call| {
         let value = Bytes::from(claimed_at.as_u64().to_string());

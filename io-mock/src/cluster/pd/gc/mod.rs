@@ -272,7 +272,7 @@ impl Pd {
         }
         let version = meta.config.get("safe_point_version");
         let member = self.leader().unwrap_or(0);
-        version.is_some_and(|it| it == "v2") && self.member_has(member, Feature::OlderGcSetting)
+        version.is_some_and(|it| it == "v2") && self.member_has(member, Feature::SafePointVersionV2)
     }
 
     /// The GC safe points of all keyspaces with their own GC.

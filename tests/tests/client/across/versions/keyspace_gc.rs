@@ -104,6 +104,33 @@ fn a_keyspace_with_the_older_setting_follows_the_rounds_of_the_cluster() {
 }
 
 #[test]
+fn a_next_gen_round_includes_a_keyspace_with_the_older_setting_only_if_pd_does() {
+    for (version, is_included) in [(LATER_MASTER, false), ("master", true)] {
+        let run = calm(&[]).server_version(version).keyspace("shop");
+        run.next_gen().run(async |sim| {
+            let config = [("safe_point_version".to_owned(), "v2".to_owned())];
+            sim.with_cluster(|cluster, now| cluster.create_keyspace(now, "own", config.into()))
+                .expect("the name is valid");
+            let own = client_with(&sim, |config| {
+                config.keyspace = Some("own".into());
+                config.next_gen = true;
+            });
+            let own = own.await?;
+            let open = own.begin_pessimistic().await?;
+            open.put("a", "1").await?;
+            sim.sleep(2 * MINUTE).await;
+
+            let cluster = client_with(&sim, |config| config.next_gen = true).await?;
+            let report = cluster.gc().run(MINUTE).await?;
+            assert_eq!(report.resolved_locks == 1, is_included, "{version}");
+            let applies = own.gc().safe_point().await? == report.safe_point;
+            assert_eq!(applies, is_included, "{version}");
+            Ok(())
+        });
+    }
+}
+
+#[test]
 fn on_pd_8_5_a_round_includes_a_keyspace_that_is_configured_for_its_own_gc() {
     let run = calm(&[]).server_version("8.5.7").keyspace("shop");
     run.run(async |sim| {

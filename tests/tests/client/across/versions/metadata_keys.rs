@@ -1,4 +1,4 @@
-//! A PD that allows only the keys of TiDB's components in its metadata storage.
+//! A PD that allows only a few prefixes in its metadata storage.
 
 use bytes::Bytes;
 use tikv_core::error::Feature;
@@ -148,8 +148,11 @@ fn a_watch_of_the_configuration_does_not_skip_a_deletion_before_its_call() {
         store(&pd, "a", Some("1")).await?;
         store(&pd, "a", None).await?;
         let revision = sim.with_cluster(|cluster, _| cluster.pd().meta_revision());
-        sim.with_cluster(|cluster, _| cluster.pd_mut().compact_meta(revision));
-        let mut watch = pd.watch_global_config("", Some(revision)).await?;
+        store(&pd, "b", Some("1")).await?;
+        sim.with_cluster(|cluster, _| cluster.pd_mut().compact_meta(i64::MAX));
+        let mut watch = pd
+            .watch_global_config("/global/config/a", Some(revision))
+            .await?;
         assert_eq!(watch.try_next().await, Err(Error::Compacted { revision }));
         Ok(())
     });

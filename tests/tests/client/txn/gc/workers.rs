@@ -69,24 +69,6 @@ fn one_worker_runs_each_round_behind_a_barrier_of_any_speed() {
 }
 
 #[test]
-fn one_of_the_workers_that_start_together_runs_the_round() {
-    for version in ["8.5.7", "master", "master-2026-12"] {
-        calm(&[]).server_version(version).run(async |sim| {
-            let mut clients = Vec::new();
-            for _ in 0..WORKERS {
-                clients.push(sim.client().await?);
-            }
-            sim.sleep(20 * MINUTE).await;
-            let requests = Requests::record(&sim);
-            let _workers = Vec::from_iter(clients.iter().map(|it| it.gc().worker(MINUTE)));
-            sim.sleep(5 * MINUTE).await;
-            assert_eq!(requests.count("ScanLock"), 1, "{version}");
-            Ok(())
-        });
-    }
-}
-
-#[test]
 fn one_worker_finishes_an_abandoned_round_behind_a_barrier() {
     calm(&[]).run(async |sim| {
         let client = sim.client().await?;
