@@ -128,12 +128,15 @@ impl PdClient {
         self: &Arc<Self>,
         call: &mut Call<'_>,
     ) -> Result<Vec<KeyspaceMeta>> {
-        let mut separate = Vec::new();
-        for meta in self.keyspaces(call).await? {
-            let depends_on_pd = call.config().next_gen && may_have_own_gc(&meta);
-            if has_own_gc(&meta) || (depends_on_pd && self.has_own_state(call, &meta).await?) {
-                separate.push(meta);
-            }
+        let mut separate = self.keyspaces(call).await?;
+        separate.retain(may_have_own_gc);
+        // PD's version decides what the older setting means, so one keyspace shows it for all.
+        let older_setting_applies = match separate.iter().find(|meta| !has_own_gc(meta)) {
+            Some(meta) if call.config().next_gen => self.has_own_state(call, meta).await?,
+            _ => false,
+        };
+        if !older_setting_applies {
+            separate.retain(has_own_gc);
         }
         Ok(separate)
     }

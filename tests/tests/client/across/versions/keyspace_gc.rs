@@ -8,7 +8,7 @@ use tikv_proto::meta_storagepb::PutRequest;
 
 use super::gc::{SAVED, safe_points};
 use super::{LATER_MASTER, MINUTE, SECOND, put, refusal};
-use crate::{calm, client_with};
+use crate::{Requests, calm, client_with};
 
 /// Creates the keyspace `own`. Returns its id and a client in it.
 async fn own_keyspace(sim: &Sim) -> Result<(u32, TransactionClient)> {
@@ -125,6 +125,31 @@ fn a_next_gen_round_includes_a_keyspace_with_the_older_setting_only_if_pd_does()
             assert_eq!(report.resolved_locks == 1, is_included, "{version}");
             let applies = own.gc().safe_point().await? == report.safe_point;
             assert_eq!(applies, is_included, "{version}");
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_next_gen_round_does_not_ask_pd_about_each_keyspace_with_the_older_setting() {
+    const KEYSPACES: usize = 100;
+    for version in [LATER_MASTER, "master"] {
+        let run = calm(&[]).server_version(version).keyspace("shop");
+        run.next_gen().run(async |sim| {
+            for index in 0..KEYSPACES {
+                let name = format!("own{index}");
+                let config = [("safe_point_version".to_owned(), "v2".to_owned())];
+                sim.with_cluster(|cluster, now| cluster.create_keyspace(now, &name, config.into()))
+                    .expect("the name is valid");
+            }
+            sim.sleep(2 * MINUTE).await;
+
+            let cluster = client_with(&sim, |config| config.next_gen = true).await?;
+            let requests = Requests::record(&sim);
+            cluster.gc().run(MINUTE).await?;
+            // The client also polls the safe point while the round waits.
+            let asked = requests.count("GetGcState");
+            assert!((1..KEYSPACES / 2).contains(&asked), "{version}: {asked}");
             Ok(())
         });
     }
