@@ -19,10 +19,10 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Collects garbage every ten minutes until it is dropped, from [`Gc::worker`]: versions older than
 /// `keep` are removed, as by [`GcRun`](super::GcRun).
 ///
-/// Any number of processes may have a worker. Normally each round is run by one of them, which notes
-/// that in PD; concurrent rounds only repeat work. If that process ends before the round is over,
-/// another one finishes the round after the next interval. A round that fails is reported to the
-/// log, and repeated a minute after its start. The client's timeout does not apply.
+/// Any number of processes may have a worker. Normally each round is run by one of them, which
+/// notes that in PD; concurrent rounds only repeat work. If that process ends before the round is
+/// over, another one finishes the round after the next interval. A round that fails is reported to
+/// the log, and repeated a minute after its start. The client's timeout does not apply.
 ///
 /// It logs the safe point, each round, and the `blocker` that holds a round back. If you raise
 /// `keep`, it waits until the old safe point is that old, while [`Gc::run`] fails until then.
