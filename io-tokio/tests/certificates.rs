@@ -270,6 +270,31 @@ async fn a_fifo_that_is_written_again_renews_its_contents() {
     }
 }
 
+/// File systems such as ext4 reuse an inode at once, and with musl a file has no creation time.
+#[cfg(unix)]
+#[tokio::test]
+async fn a_new_fifo_does_not_get_the_contents_of_a_removed_one() {
+    let directory = tempdir().unwrap();
+    let contents = [("junk".into(), false), (authority("ours").pem(), true)];
+    for (index, (contents, is_valid)) in contents.into_iter().cycle().take(24).enumerate() {
+        // Some of them have the path of the last one, too.
+        let path = directory.path().join(format!("pipe{}", index / 3));
+        let made = std::process::Command::new("mkfifo").arg(&path).status();
+        assert!(made.unwrap().success());
+        let writer = std::thread::spawn({
+            let path = path.clone();
+            move || std::fs::write(path, contents)
+        });
+        let config = tikv::Config::default().with_tls(Tls::ca_file(&path));
+        if is_valid {
+            config.validate().unwrap();
+        }
+        let is_used = || config.validate().is_ok() == is_valid && writer.is_finished();
+        crate::common::eventually("the contents are used", is_used).await;
+        std::fs::remove_file(&path).unwrap();
+    }
+}
+
 /// The servers' guide makes such certificates for clients, and real servers accept them.
 const VERSION_1: &str = include_str!("data/version_1.pem");
 

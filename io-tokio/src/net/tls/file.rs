@@ -50,6 +50,10 @@ struct Pipe {
     has_ended: Condvar,
     /// Whether a thread reads the pipe, or waits for its next writer.
     has_reader: AtomicBool,
+    /// Keeps a new FIFO from getting the inode, and so the id, of this one after its removal. With
+    /// musl, no creation time would distinguish them.
+    #[cfg(target_os = "linux")]
+    _inode: Option<std::os::fd::OwnedFd>,
 }
 
 /// Identifies a pipe under all its paths, such as `/dev/stdin` and `/dev/fd/0`.
@@ -110,6 +114,8 @@ impl Pipe {
             result: Mutex::new(None),
             has_ended: Condvar::new(),
             has_reader: AtomicBool::new(true),
+            #[cfg(target_os = "linux")]
+            _inode: open_inode(path),
         });
         pipe.spawn_reader()?;
         Ok(pipe)
@@ -198,6 +204,15 @@ impl PipeId {
         let name = path.to_string_lossy().to_lowercase().replace('/', r"\");
         Ok(name.starts_with(r"\\.\pipe\").then_some(PipeId::Name(name)))
     }
+}
+
+/// Opens a descriptor that counts neither as a reader nor as a writer of the pipe.
+#[cfg(target_os = "linux")]
+fn open_inode(path: &Path) -> Option<std::os::fd::OwnedFd> {
+    use rustix::fs::{Mode, OFlags};
+
+    // With musl, the `OpenOptions` of the standard library drop `O_PATH`.
+    rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).ok()
 }
 
 /// Whether opening the path again may find another writer. A terminal is read only once.
