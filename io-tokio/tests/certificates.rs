@@ -221,6 +221,12 @@ async fn a_bundle_that_is_damaged_during_a_renewal_is_named_until_it_is_repaired
     version().await.unwrap();
 }
 
+#[cfg(unix)]
+fn make_fifo(path: &std::path::Path) {
+    let made = std::process::Command::new("mkfifo").arg(path).status();
+    assert!(made.unwrap().success());
+}
+
 /// The runtime has one thread, which also writes the FIFO.
 #[cfg(unix)]
 #[tokio::test]
@@ -230,8 +236,7 @@ async fn a_pipe_is_read_once_for_all_clients_and_connections() {
     let identity = issue(&ca, "tikv", 4000);
     let cluster = start(&network, &ca.pem(), &identity).await;
     let path = directory.path().join("pipe");
-    let made = std::process::Command::new("mkfifo").arg(&path).status();
-    assert!(made.unwrap().success());
+    make_fifo(&path);
     let connect = async || {
         let tls = Tls::ca_file(&path).identity_files(&path, &path);
         let config = config_on(&network).with_tls(tls.server_name("tikv"));
@@ -259,8 +264,7 @@ async fn a_pipe_is_read_once_for_all_clients_and_connections() {
 async fn a_fifo_that_is_written_again_renews_its_contents() {
     let directory = tempdir().unwrap();
     let path = directory.path().join("pipe");
-    let made = std::process::Command::new("mkfifo").arg(&path).status();
-    assert!(made.unwrap().success());
+    make_fifo(&path);
     let config = tikv::Config::default().with_tls(Tls::ca_file(&path));
     for (contents, is_valid) in [("junk".into(), false), (authority("ours").pem(), true)] {
         let path = path.clone();
@@ -277,10 +281,9 @@ async fn a_new_fifo_does_not_get_the_contents_of_a_removed_one() {
     let directory = tempdir().unwrap();
     let contents = [("junk".into(), false), (authority("ours").pem(), true)];
     for (index, (contents, is_valid)) in contents.into_iter().cycle().take(24).enumerate() {
-        // Some of them have the path of the last one, too.
+        // Two of three FIFOs also have the path of the one before.
         let path = directory.path().join(format!("pipe{}", index / 3));
-        let made = std::process::Command::new("mkfifo").arg(&path).status();
-        assert!(made.unwrap().success());
+        make_fifo(&path);
         let writer = std::thread::spawn({
             let path = path.clone();
             move || std::fs::write(path, contents)
