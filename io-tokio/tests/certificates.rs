@@ -275,7 +275,7 @@ async fn a_fifo_that_is_written_again_renews_its_contents() {
 }
 
 /// File systems such as ext4 reuse an inode at once, and with musl a file has no creation time.
-#[cfg(unix)]
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_new_fifo_does_not_get_the_contents_of_a_removed_one() {
     let directory = tempdir().unwrap();
@@ -295,6 +295,29 @@ async fn a_new_fifo_does_not_get_the_contents_of_a_removed_one() {
         let is_used = || config.validate().is_ok() == is_valid && writer.is_finished();
         crate::common::eventually("the contents are used", is_used).await;
         std::fs::remove_file(&path).unwrap();
+    }
+}
+
+/// A FIFO that has been read gets a thread that waits for a renewal. That thread may start only
+/// after the path has been given to another FIFO.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_replaced_fifo_does_not_take_the_contents_of_the_next_one() {
+    let directory = tempdir().unwrap();
+    let path = directory.path().join("pipe");
+    // They are made in advance, so that no time passes between a read and the replacement.
+    let fifos: Vec<_> = (0..24)
+        .map(|index| path.with_extension(index.to_string()))
+        .inspect(|fifo| make_fifo(fifo))
+        .collect();
+    for fifo in fifos {
+        std::fs::rename(fifo, &path).unwrap();
+        let config = tikv::Config::default().with_tls(Tls::ca_file(&path));
+        let path = path.clone();
+        std::thread::spawn(move || std::fs::write(path, "junk"));
+        crate::common::eventually("the FIFO is read", || config.validate().is_err()).await;
+        let error = config.validate().unwrap_err().to_string();
+        assert!(error.contains("not in PEM"), "{error}");
     }
 }
 

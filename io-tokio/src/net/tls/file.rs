@@ -53,7 +53,7 @@ struct Pipe {
     /// Keeps a new FIFO from getting the inode, and so the id, of this one after its removal. With
     /// musl, no creation time would distinguish them.
     #[cfg(target_os = "linux")]
-    _inode: Option<std::os::fd::OwnedFd>,
+    inode: Option<std::os::fd::OwnedFd>,
 }
 
 /// Identifies a pipe under all its paths, such as `/dev/stdin` and `/dev/fd/0`.
@@ -115,7 +115,7 @@ impl Pipe {
             has_ended: Condvar::new(),
             has_reader: AtomicBool::new(true),
             #[cfg(target_os = "linux")]
-            _inode: open_inode(path),
+            inode: open_inode(path),
         });
         pipe.spawn_reader()?;
         Ok(pipe)
@@ -143,7 +143,7 @@ impl Pipe {
         // Not one of tokio's threads, for which the runtime would wait at its end.
         let thread = thread::Builder::new().name("tikv-pem".into());
         thread.spawn(move || {
-            let new_result = pem::read_file(&pipe.path);
+            let new_result = pem::read_file(&pipe.stable_path());
             let has_contents = new_result.as_ref().is_ok_and(|bytes| !bytes.is_empty());
             let mut result = lock(&pipe.result);
             // A renewal that fails or is empty does not replace the earlier result.
@@ -154,6 +154,22 @@ impl Pipe {
             pipe.has_ended.notify_all();
         })?;
         Ok(())
+    }
+
+    /// A path that names this pipe even if its own has been replaced, where the system has one.
+    /// Otherwise a thread that starts late could take the contents of the next pipe.
+    fn stable_path(&self) -> PathBuf {
+        #[cfg(target_os = "linux")]
+        if let Some(inode) = &self.inode {
+            use std::os::fd::AsRawFd;
+
+            let path = PathBuf::from(format!("/proc/self/fd/{}", inode.as_raw_fd()));
+            // A container may have no `/proc`.
+            if path.exists() {
+                return path;
+            }
+        }
+        self.path.clone()
     }
 
     /// Whether the pipe has ended without any contents. New options then try the next writer.
